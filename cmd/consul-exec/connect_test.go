@@ -67,7 +67,11 @@ func TestTLSAndTokenComeFromFlagsAndEnvironment(t *testing.T) {
 	}{
 		{name: "unknown authority", env: noSystemRoots, wantErr: "certificate"},
 		{name: "CA file", args: []string{trust}},
-		{name: "missing CA file", args: []string{"-ca-file=missing.pem"}, wantErr: "read the CA: open missing.pem"},
+		{
+			name:    "missing CA file",
+			args:    []string{"-ca-file=missing.pem"},
+			wantErr: "read the CA: open missing.pem",
+		},
 		{name: "CA path", args: []string{"-ca-path=" + filepath.Dir(certFile)}},
 		{name: "CA variable", env: []string{"CONSUL_CACERT=" + certFile}},
 		{name: "server name", args: []string{trust, "-tls-server-name=example.com"}},

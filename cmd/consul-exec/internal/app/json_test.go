@@ -90,7 +90,8 @@ func TestCutSummaryIsAnError(t *testing.T) {
 			t.Errorf("the summary has the codes %q, want output_missing", s.ErrorIs)
 		}
 		for _, message := range []string{s.Error, got.stderr} {
-			fixture.CheckContains(t, "the message", message, "MiB: a;", "events", "-output-dir", "-max-output")
+			fixture.CheckContains(t, "the message", message,
+				"MiB: a;", "events", "-output-dir", "-max-output")
 		}
 		if a := s.Nodes[0]; !a.OutputMissing || !errors.Is(a.Err, consulexec.ErrOutputMissing) {
 			t.Errorf("got %+v, want the node's output to be missing", a)

@@ -67,7 +67,9 @@ func (a *App) looseSpelling(ctx context.Context, patterns []cmdline.Pattern, i i
 // selectWith returns the nodes that the command line would select with the given patterns, if
 // patterns[i] had the given text. It includes nodes that are down even with -without-down, so that
 // -node=web-1 does not come to mean web-10 while web-1 is down.
-func (a *App) selectWith(ctx context.Context, patterns []cmdline.Pattern, i int, text string) ([]string, error) {
+func (a *App) selectWith(
+	ctx context.Context, patterns []cmdline.Pattern, i int, text string,
+) ([]string, error) {
 	cfg := a.Config
 	patterns = slices.Clone(patterns)
 	patterns[i].Text = text

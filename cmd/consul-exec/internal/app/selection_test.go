@@ -20,7 +20,8 @@ func withSimilarNames(t *testing.T, test func(*testing.T, program)) {
 		cluster := fixture.NewClusterForIDs(t,
 			exectest.Node("web-1", succeeds, exectest.WithService("api", "prod"),
 				exectest.WithService("api-proxy"), exectest.WithService("db")),
-			exectest.Node("web-10", succeeds, exectest.WithService("api", "preprod"), exectest.WithService("db-2")),
+			exectest.Node("web-10", succeeds, exectest.WithService("api", "preprod"),
+				exectest.WithService("db-2")),
 			exectest.Node("web-2", succeeds),
 			exectest.Node("a.example", succeeds),
 			exectest.Node("aa.example", succeeds),
@@ -93,7 +94,8 @@ func TestOutageDoesNotSkipTheCheckOfAPattern(t *testing.T) {
 		})
 
 		got := p.mustEndWith(t, statusError, "-id=a -node=web-1 -format=json x")
-		fixture.CheckMatches(t, "stdout", got.stdout, `{"type":"summary"…"retryable":true…"error_problems":[…"unavailable"…`+"\n")
+		fixture.CheckMatches(t, "stdout", got.stdout,
+			`{"type":"summary"…"retryable":true…"error_problems":[…"unavailable"…`+"\n")
 		fixture.CheckOnlyReads(t, p.cluster.Requests())
 	})
 }

@@ -42,7 +42,8 @@ func (w listWriter) lines() (lines, names []string) {
 			lines = append(lines, w.pick("", "  ", "# other", "#other,", "\t# é; [other"))
 		}
 		text, some := w.entry()
-		lines = append(lines, w.pick("", " ", "\t")+text+w.pick("", " ", ",", " # other", "\t#other", ",# other"))
+		indent := w.pick("", " ", "\t")
+		lines = append(lines, indent+text+w.pick("", " ", ",", " # other", "\t#other", ",# other"))
 		names = append(names, some...)
 	}
 	return lines, names
@@ -73,7 +74,8 @@ func TestRandomListsMeanTheirNamesHoweverTheyAreSaved(t *testing.T) {
 	forRandomLists(t, func(w listWriter, lines, names []string) error {
 		cfg, err := Parse([]string{"-nodes-file=-", "x"}, strings.NewReader(w.save(lines)))
 		if err != nil || !slices.Equal(cfg.Nodes, names) || len(cfg.OddNames)+len(cfg.CommentWords) > 0 {
-			return fmt.Errorf("got %q, %v, %v and %w; want only %q", cfg.Nodes, cfg.OddNames, cfg.CommentWords, err, names)
+			return fmt.Errorf("got %q, %v, %v and %w; want only %q",
+				cfg.Nodes, cfg.OddNames, cfg.CommentWords, err, names)
 		}
 		return nil
 	})

@@ -56,7 +56,8 @@ func TestAssemblerReturnsAllOutputInCompleteUnits(t *testing.T) {
 
 				for _, part := range parts {
 					if partialRuneLength([]byte(part)) > 0 || (wholeLines && !strings.HasSuffix(part, "\n")) {
-						t.Errorf("Add returned %q, want whole characters, and whole lines: %t", part, wholeLines)
+						t.Errorf("Add returned %q, want whole characters, and whole lines: %t",
+							part, wholeLines)
 					}
 				}
 				if got := strings.Join(parts, "") + string(assembler.Flush("a")); got != output {

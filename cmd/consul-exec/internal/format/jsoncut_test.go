@@ -24,7 +24,10 @@ func TestSummaryIsCutOnlyIfItLacksOutputThatArrived(t *testing.T) {
 	}
 	for _, test := range tests {
 		result := &consulexec.Result{Nodes: []consulexec.NodeResult{
-			{Node: "a", State: test.state, Output: []byte("ab"), OutputBytes: test.outputBytes, Truncated: true},
+			{
+				Node: "a", State: test.state, Output: []byte("ab"),
+				OutputBytes: test.outputBytes, Truncated: true,
+			},
 		}}
 
 		if err := CutSummaryError(result); errors.Is(err, consulexec.ErrOutputMissing) != test.wantCut {

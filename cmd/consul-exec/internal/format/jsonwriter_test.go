@@ -35,7 +35,8 @@ func checkSameJSON(t *testing.T, object any, write func(*jsonWriter)) {
 		w.endLine()
 
 		var got any
-		if err := json.Unmarshal([]byte(printed.String()), &got); err != nil || !reflect.DeepEqual(got, want) {
+		if err := json.Unmarshal([]byte(printed.String()), &got); err != nil ||
+			!reflect.DeepEqual(got, want) {
 			t.Errorf("printed %.200q (%v), want the same as %.200q", printed.String(), err, library)
 		}
 		if line := strings.TrimSuffix(printed.String(), "\n"); isTerminal && screen.Escape(line) != line {
@@ -50,7 +51,9 @@ func TestJSONWriterAgreesWithTheLibrary(t *testing.T) {
 	outputs := []string{"", string(random)}
 
 	// Each text lies across the end of a piece, at each of its bytes.
-	texts := []string{"😀", "\x00\x00", "\xe2\x82x", "\xf0\x9f\x98", "\x80\x80", `\u0000`, "\"<\u2028", "\u009b"}
+	texts := []string{
+		"😀", "\x00\x00", "\xe2\x82x", "\xf0\x9f\x98", "\x80\x80", `\u0000`, "\"<\u2028", "\u009b",
+	}
 	for _, text := range texts {
 		outputs = append(outputs, text)
 		for i := range len(text) {

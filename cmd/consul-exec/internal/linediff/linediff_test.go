@@ -45,7 +45,8 @@ func TestHunks(t *testing.T) {
 	}
 	for _, test := range tests {
 		t.Run(test.name, func(t *testing.T) {
-			if got := hunks(new(Comparer).Compare(NewText(test.oldText), NewText(test.newText))); got != test.want {
+			got := hunks(new(Comparer).Compare(NewText(test.oldText), NewText(test.newText)))
+			if got != test.want {
 				t.Errorf("the diff of %q and %q is %q, want %q", test.oldText, test.newText, got, test.want)
 			}
 		})
@@ -287,7 +288,8 @@ func TestLongLinesAreNotCopied(t *testing.T) {
 	runtime.ReadMemStats(&after)
 
 	if allocated := after.TotalAlloc - before.TotalAlloc; allocated > size/10 || printed < 2*size {
-		t.Errorf("a diff of %d bytes allocated %d, want both texts and at most %d", printed, allocated, size/10)
+		t.Errorf("a diff of %d bytes allocated %d, want both texts and at most %d",
+			printed, allocated, size/10)
 	}
 }
 

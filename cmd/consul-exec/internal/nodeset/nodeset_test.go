@@ -71,7 +71,11 @@ func TestParseRefusesBadLists(t *testing.T) {
 		{name: "many ranges", list: strings.Repeat("w[1-9999] ", 5000), wantErr: "100000 in total"},
 		{name: "many names", list: strings.Repeat("w\n", 1e6), wantErr: "line 100001"},
 		{name: "long name", list: strings.Repeat("[1]", 2000), wantErr: "1024 bytes"},
-		{name: "Latin-1", list: "a\r\ngr\xfcn\r\n", wantErr: `line 2: "gr\xfcn": has a NUL byte or is not UTF-8`},
+		{
+			name:    "Latin-1",
+			list:    "a\r\ngr\xfcn\r\n",
+			wantErr: `line 2: "gr\xfcn": has a NUL byte or is not UTF-8`,
+		},
 		{name: "huge range", list: "web-[1-999999999]", wantErr: "100000"},
 	}
 	for _, test := range tests {

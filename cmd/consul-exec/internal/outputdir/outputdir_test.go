@@ -44,7 +44,9 @@ func TestManyNodesShareFewOpenFiles(t *testing.T) {
 	for _, chunk := range []string{"a", "b", "c"} {
 		for i := range numNodes {
 			node := strconv.Itoa(i)
-			dir.Record(consulexec.Event{Type: consulexec.EventOutput, Node: node, Output: []byte(chunk + node)})
+			dir.Record(consulexec.Event{
+				Type: consulexec.EventOutput, Node: node, Output: []byte(chunk + node),
+			})
 		}
 	}
 	if len(dir.open) > maxOpenFiles {
