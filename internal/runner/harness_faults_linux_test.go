@@ -59,7 +59,8 @@ func (a *agent) patcher() *strings.Replacer {
 	for _, text := range slices.Sorted(maps.Keys(a.patches)) {
 		pairs = append(pairs, text, a.patches[text])
 	}
-	pairs = append(pairs, "/bin/sh", a.shell.path, "/dev/shm", a.shm, "/var/tmp", a.varTmp, placesOfRoot, a.varLib)
+	pairs = append(pairs, "/bin/sh", a.shell.path, "/dev/shm", a.shm)
+	pairs = append(pairs, "/var/tmp", a.varTmp, placesOfRoot, a.varLib)
 	return strings.NewReplacer(pairs...)
 }
 

@@ -172,7 +172,7 @@ func sendReleasedScript(a *agent, runID, script string) *startedJob {
 }
 
 func TestSweeperReplacesTheReleasedOneAndRemovesItsScripts(t *testing.T) {
-	inBothKindsOfPlace(t, func(t *testing.T, a *agent, store string) {
+	inBothKindsOfPlace(t, func(_ *testing.T, a *agent, store string) {
 		old := sendReleasedScript(a, newRunID(), leavesBackup)
 		old.checkExit(0, "")
 		a.awaitSuspendedSweeper()
@@ -189,7 +189,7 @@ func TestSweeperReplacesTheReleasedOneAndRemovesItsScripts(t *testing.T) {
 
 // The sweeper of another agent removes the state directories of finished runs.
 func TestReleasedSweeperLeavesLeftoversAlone(t *testing.T) {
-	inBothKindsOfPlace(t, func(t *testing.T, a *agent, store string) {
+	inBothKindsOfPlace(t, func(_ *testing.T, a *agent, store string) {
 		job := a.startCommand(Spec{Command: leavesBackup})
 		job.wait()
 		neighbor := a.newNeighbor()

@@ -35,8 +35,8 @@ func searchesParents(interpreter, script string) bool {
 func Workspaces() []string {
 	stateDir, _, _ := strings.Cut(os.Getenv("STATE_DIRECTORY"), ":")
 	cacheDir, _, _ := strings.Cut(os.Getenv("CACHE_DIRECTORY"), ":")
-
-	places := []string{"/var/tmp", "/var/lib", "/var/cache", "/root", stateDir, cacheDir, os.Getenv("HOME"), "."}
+	home := os.Getenv("HOME")
+	places := []string{"/var/tmp", "/var/lib", "/var/cache", "/root", stateDir, cacheDir, home, "."}
 
 	var paths []string
 	for _, place := range places {

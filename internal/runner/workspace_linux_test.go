@@ -9,6 +9,8 @@ import (
 	"syscall"
 	"testing"
 	"time"
+
+	"github.com/consulexec/consulexec/internal/testsupport/testenv"
 )
 
 // leavesBackup is a script that leaves a file beside itself.
@@ -258,7 +260,7 @@ func TestLeftoversLeaveAPrivatePlaceThatIsInMemory(t *testing.T) {
 		must(t, syscall.Statfs(a.varTmp, &disk))
 		const tmpfsMagic = 0x01021994
 		if disk.Type == tmpfsMagic {
-			t.Skip("the temporary directory is not on a disk")
+			testenv.Unavailable(t, "the temporary directory is not on a disk")
 		}
 		a.usePrivateVarLib()
 		a.mountTmpfs(a.varLib, 0, "mode=755")
@@ -278,7 +280,8 @@ func TestLeftoversThatCannotBeMovedAreReportedAsSuch(t *testing.T) {
 
 		job := a.startCommand(Spec{Command: leavesBackup})
 
-		job.check("", Trailer{FilesLeft: true, FilesUnsaved: true, FilesDir: filepath.Dir(a.scriptPath(job.runID))})
+		wantDir := filepath.Dir(a.scriptPath(job.runID))
+		job.check("", Trailer{FilesLeft: true, FilesUnsaved: true, FilesDir: wantDir})
 		a.checkNothingIsLeft()
 	})
 }

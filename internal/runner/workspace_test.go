@@ -29,7 +29,8 @@ func TestJobSaysWhetherTheInterpreterSearchesParents(t *testing.T) {
 		for _, spec := range specs {
 			params, _ := decodeParameters(spec.Job("id", "1"))
 			if got := params[paramSearchesParents] != ""; got != want {
-				t.Errorf("%q with the shell %q searches parents: %v, want %v", spec.Command, spec.Shell, got, want)
+				t.Errorf("%q with the shell %q searches parents: %v, want %v",
+					spec.Command, spec.Shell, got, want)
 			}
 		}
 	}

@@ -39,7 +39,8 @@ func TestFilesThatAScriptLeavesAreKeptAndReported(t *testing.T) {
 						warning = event.Err
 					}
 				})
-				options := append(test.options, consulexec.WithClient(server.Client()), withID, onEvent)
+				options := []consulexec.Option{consulexec.WithClient(server.Client()), withID, onEvent}
+				options = append(options, test.options...)
 
 				result, err := consulexec.Run(t.Context(), script, options...)
 
