@@ -18,3 +18,16 @@ func TestRollingDeployCanBeRolledBackAfterARebootAndAnUpgrade(t *testing.T) {
 
 	checkRunsPerNode(t, srv, "web", [3]int{4, 0, 0})
 }
+
+// The page advises this for machines whose service has no check.
+func TestRollingRebootCanSelectItsMachinesByName(t *testing.T) {
+	t.Parallel()
+	srv := startIdempotentRunCluster(t, "web", restarts) // no command really runs
+	byName := strings.NewReplacer(
+		"-service-name=web", "-nodes=web-01,web-02",
+		"-min-healthy-time=2m", "-min-healthy-time=1ms")
+
+	runWithDeployScript(t, srv, byName.Replace(rolloutBlock(t, "-id=reboot-12")), 0)
+
+	checkRunsPerNode(t, srv, "web", [3]int{1, 1, 0})
+}
