@@ -89,8 +89,6 @@ func TestBadReleaseHaltsAtItsCanary(t *testing.T) {
 			exectest.Node("web-2", breaksWeb, exectest.WithService("web")),
 		)
 		defer srv.Close()
-		srv.SetHealth("web-1", "web", api.HealthPassing) // gives the service a check
-		srv.SetHealth("web-2", "web", api.HealthPassing)
 
 		err := deployWeb(t.Context(), srv.Client(), "deploy-57", "v2")
 
