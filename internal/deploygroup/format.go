@@ -16,7 +16,7 @@ const (
 
 	// maxSize limits the size of a stored group, in bytes. Consul accepts transactions of 512 KB by
 	// default. A larger group would not fit, after base64 encoding and together with the
-	// transaction's other operations. The size has room for about 35,000 changed nodes.
+	// transaction's other operations. The size has room for more than 30,000 changed nodes.
 	maxSize = 370 << 10
 
 	maxIDLength = 500    // in bytes, as for WithID
