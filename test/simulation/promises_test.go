@@ -1298,7 +1298,10 @@ func suspectsGoFirst(c *checker, h *history) {
 
 			untouched := where(b.earlier, func(first *execution) bool {
 				isOut := h.wasEver(first.node, outOfService, soFar)
+				// The floor can hold back a healthy suspect, and still allow a node with a warning.
+				hasWarning := h.wasEver(first.node, warning, soFar)
 				return first.call == e.call && h.previousOnNode(first) == nil &&
+					!c.except(hasWarning, "Suspects: The floor still applies") &&
 					!c.except(isOut, "Rollouts: nodes that are out of service go first")
 			})
 			c.require(len(untouched) == 0, "%v have come before %v", untouched, e)
