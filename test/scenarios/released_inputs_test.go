@@ -62,6 +62,11 @@ func releasedInputs() []releasedRecord {
 	mixed := interruptedRecord("interrupted-script-with-mixed-line-ends", "#!/bin/sh\necho a\r\necho b\n")
 	mixed.newCommand = "#!/bin/sh\necho a\necho b\n"
 
+	shifted := interruptedRecord("interrupted-with-arguments-that-move", "print(argv) #\xff",
+		consulexec.WithShell("python3"), consulexec.WithArgs("a"),
+	)
+	shifted.newCommand = "print(argv)"
+
 	return []releasedRecord{
 		succeededWithOutput,
 		interruptedRecord("interrupted-with-output-options", "x",
@@ -85,6 +90,7 @@ func releasedInputs() []releasedRecord {
 			asScript, consulexec.WithShell("/bin/sh"),
 		),
 		mixed,
+		shifted,
 		interruptedRecord("interrupted-script-with-a-bom", "\ufeffecho a\necho b\n", asScript),
 	}
 }
