@@ -68,7 +68,7 @@ func (s *Splitter) Add(node string, chunk []byte) Cut {
 
 	for {
 		text, rest, isComplete := bytes.Cut(chunk, []byte("\n"))
-		partial = append(partial, text...)
+		partial = append(s.grow(partial, len(text)), text...)
 
 		// A final "\r" does not count towards the length, because it is, or may become, a part of the
 		// line's ending.
@@ -98,6 +98,15 @@ func (s *Splitter) Add(node string, chunk []byte) Cut {
 	s.partial[node] = partial
 	s.total = othersTotal + len(partial)
 	return cut
+}
+
+// grow returns partial with room for n more bytes. It doubles the buffer, because append would copy a
+// long line about five times.
+func (s *Splitter) grow(partial []byte, n int) []byte {
+	if len(partial)+n <= cap(partial) {
+		return partial
+	}
+	return append(make([]byte, 0, min(2*len(partial), s.maxLen)+n), partial...)
 }
 
 // Flush emits the last line of a node whose output has ended without a newline, and forgets the node.

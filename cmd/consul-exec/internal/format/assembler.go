@@ -60,7 +60,7 @@ func NewAssembler(cfg *cmdline.Config, s *screen.Screen) *Assembler {
 // user.
 func (a *Assembler) Add(node string, chunk []byte) (parts [][]byte, warning error) {
 	held := a.take(node)
-	held.text = append(held.text, chunk...)
+	held.append(chunk)
 
 	// cutOff moves the first n bytes of the held text to parts. It copies the rest, which would
 	// otherwise keep the whole array in memory.
@@ -146,6 +146,16 @@ func (a *Assembler) pieceLength(output []byte) int {
 		output = output[:len(output)-screen.PartialSequenceLength(output)]
 	}
 	return len(output) - partialRuneLength(output)
+}
+
+// append adds chunk to the text. It doubles the buffer, because the built-in append would copy a
+// long line about five times.
+func (h *heldOutput) append(chunk []byte) {
+	if len(h.text)+len(chunk) > cap(h.text) {
+		size := min(2*len(h.text), maxLineBytes) + len(chunk)
+		h.text = append(make([]byte, 0, size), h.text...)
+	}
+	h.text = append(h.text, chunk...)
 }
 
 // trimOverwritten drops the overwritten versions of a progress bar, which may redraw itself for

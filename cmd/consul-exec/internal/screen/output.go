@@ -45,6 +45,15 @@ func (s *Screen) OutputLine(line string) string {
 	return s.terminalLine(line)
 }
 
+// AppendOutputLine appends the result of [Screen.OutputLine] to text, without copying a long line
+// more often than it must.
+func (s *Screen) AppendOutputLine(text, line []byte) []byte {
+	if !s.StdoutIsTerminal {
+		return append(text, line...)
+	}
+	return append(text, s.terminalLine(string(line))...)
+}
+
 // LogOutput writes each line of a node's output to standard error, after prefix. It escapes control
 // characters as [Screen.Log] does. On a terminal, it treats colours as [Screen.OutputLine] does.
 func (s *Screen) LogOutput(prefix, output string) {
