@@ -1,4 +1,5 @@
-// Bench measures the tables of docs/internals/measurements.md. It prints them in Markdown:
+// Bench measures what runs cost, and prints tables in Markdown. docs/internals/measurements.md has the
+// main figures. Each subcommand prints one table:
 //
 //	go run ./test/bench one             # one run, compared with `consul exec`
 //	go run ./test/bench nodes           # many nodes

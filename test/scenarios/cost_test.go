@@ -66,8 +66,8 @@ var workloads = []workload{
 	},
 }
 
-// TestCosts checks the Raft writes of the quick workloads. With a flag, it also prints the table "The
-// cost of an ID" of docs/internals/measurements.md:
+// TestCosts checks the Raft writes of the quick workloads. With a flag, it also prints a table for
+// "The cost of an ID" in docs/internals/measurements.md:
 //
 //	go test ./test/scenarios -run TestCosts -costs -v
 func TestCosts(t *testing.T) {
