@@ -1,65 +1,42 @@
-package docs
+package consulexec_test
 
 import (
 	"context"
 	"errors"
-	"log"
 	"slices"
 	"sync"
 	"testing"
 	"time"
-
-	"github.com/hashicorp/consul/api"
 
 	"github.com/consulexec/consulexec"
 	"github.com/consulexec/consulexec/exectest"
 	"github.com/consulexec/consulexec/internal/testsupport/testutil"
 )
 
-// reconcile runs a command once on every node of a service, including nodes that join later.
-//
-// Do not add WithBatches or WithMaxFailures. Both set a limit on failures, and once the run reached
-// that limit, no new node would receive the command.
-//
-// Each call reads the ID's record, which lists every node that the run has ever selected. If that
-// could grow to tens of thousands of nodes, switch to a new ID each month, with a shorter TTL. Every
-// node runs the command again under each new ID, so the command must then be safe to repeat.
-func reconcile(ctx context.Context, client *api.Client, alert func(consulexec.NodeResult)) error {
-	const tenYears = 10 * 365 * 24 * time.Hour
-	alerted := make(map[string]consulexec.State)
+// These tests run the loop of ExampleWithID_reconcile.
 
-	for {
-		result, err := consulexec.Run(ctx, "/opt/web/enroll",
-			consulexec.WithClient(client),
-			consulexec.WithID("enroll-v1", tenYears),
-			consulexec.WithService("web"),
-			consulexec.WithoutDown(),                     // a later call reaches nodes that come back
-			consulexec.WithoutReplay(),                   // do not ask finished nodes for their output
-			consulexec.WithCommandTimeout(5*time.Minute), // new nodes must wait until this call ends
-			consulexec.WithMaxOutput(64<<10),             // nodes keep the output for the whole TTL
-		)
+// reconciledNames are the nodes of the service web.
+var reconciledNames = []string{"web-01", "web-02", "web-03"}
 
-		switch {
-		case errors.Is(err, consulexec.ErrStopped),
-			errors.Is(err, consulexec.ErrIDConflict),
-			errors.Is(err, consulexec.ErrIDExpired):
-			return err
-		case !result.Done:
-			log.Print(err) // for example, an outage, a missing permission or an unknown service
-		default:
-			for _, node := range result.Nodes {
-				if node.Err != nil && alerted[node.Node] != node.State {
-					alerted[node.Node] = node.State
-					alert(node)
-				}
-			}
-		}
+// reconciledNodes returns a server, and the nodes of web, which run handler in place of any command.
+func reconciledNodes(handler exectest.Handler) []exectest.Option {
+	nodes := []exectest.Option{exectest.Node("srv-1", exectest.ExecDisabled())}
+	for _, name := range reconciledNames {
+		nodes = append(nodes, testutil.Node(name, handler, exectest.WithService("web")))
+	}
+	return nodes
+}
 
-		select {
-		case <-time.After(time.Minute):
-		case <-ctx.Done():
-			return ctx.Err()
-		}
+// checkExecutions checks how often each of reconciledNames has run a command.
+func checkExecutions(t *testing.T, srv *exectest.Server, want ...int) {
+	t.Helper()
+
+	var got []int
+	for _, name := range reconciledNames {
+		got = append(got, srv.Executions(name))
+	}
+	if !slices.Equal(got, want) {
+		t.Errorf("the nodes have run the command %v times, want %v", got, want)
 	}
 }
 
@@ -116,9 +93,9 @@ func checkIdleRoundContactsNoNode(t *testing.T, srv *exectest.Server) {
 }
 
 func TestReconcilerReachesEachNodeOnceAsTheFleetChanges(t *testing.T) {
-	testutil.Bubble(t, idempotentRunNodes("web", migrates), func(t *testing.T, srv *exectest.Server) {
+	testutil.Bubble(t, reconciledNodes(testutil.Up), func(t *testing.T, srv *exectest.Server) {
 		// The service has no node yet.
-		for _, name := range webNodeNames(1, 3) {
+		for _, name := range reconciledNames {
 			srv.Leave(name)
 		}
 		r := startReconciler(t, srv)
@@ -128,7 +105,7 @@ func TestReconcilerReachesEachNodeOnceAsTheFleetChanges(t *testing.T) {
 		srv.StartAgent("web-02")
 		srv.KillAgent("web-02")
 		time.Sleep(reconcilerRound)
-		checkRunsPerNode(t, srv, "web", [3]int{1, 0, 0})
+		checkExecutions(t, srv, 1, 0, 0)
 		checkIdleRoundContactsNoNode(t, srv)
 
 		// The service is scaled to zero, and then Consul is away.
@@ -140,12 +117,12 @@ func TestReconcilerReachesEachNodeOnceAsTheFleetChanges(t *testing.T) {
 		endOutage()
 
 		// Three new machines join. One has the name of a node that has run the command.
-		for _, name := range webNodeNames(1, 3) {
+		for _, name := range reconciledNames {
 			srv.StartAgent(name)
 			srv.RebootWithoutState(name)
 		}
 		time.Sleep(reconcilerRound)
-		checkRunsPerNode(t, srv, "web", [3]int{1, 1, 1})
+		checkExecutions(t, srv, 1, 1, 1)
 		r.checkAlerts(t)
 	})
 }
@@ -174,7 +151,7 @@ func TestReconcilerReportsAProblemOnceAndContinues(t *testing.T) {
 		},
 	}
 	for _, test := range tests {
-		nodes := idempotentRunNodes("web", func(ctx context.Context, job *exectest.Job) int {
+		nodes := reconciledNodes(func(ctx context.Context, job *exectest.Job) int {
 			if job.Node == "web-01" {
 				return test.command(ctx, job)
 			}
@@ -196,7 +173,7 @@ func TestReconcilerReportsAProblemOnceAndContinues(t *testing.T) {
 				srv.StartAgent("web-03")
 				time.Sleep(reconcilerRound)
 
-				checkRunsPerNode(t, srv, "web", [3]int{1, 1, 1})
+				checkExecutions(t, srv, 1, 1, 1)
 				checkIdleRoundContactsNoNode(t, srv)
 				r.checkAlerts(t, test.wantAlert)
 			})
@@ -205,7 +182,7 @@ func TestReconcilerReportsAProblemOnceAndContinues(t *testing.T) {
 }
 
 func TestReconcilerContinuesYearsLaterUntilItIsStopped(t *testing.T) {
-	testutil.Bubble(t, idempotentRunNodes("web", migrates), func(t *testing.T, srv *exectest.Server) {
+	testutil.Bubble(t, reconciledNodes(testutil.Up), func(t *testing.T, srv *exectest.Server) {
 		srv.Leave("web-03")
 		ctx, cancel := context.WithTimeout(t.Context(), 10*time.Second)
 		defer cancel()
@@ -216,7 +193,7 @@ func TestReconcilerContinuesYearsLaterUntilItIsStopped(t *testing.T) {
 		time.Sleep(9 * 365 * 24 * time.Hour)
 		srv.StartAgent("web-03")
 		replicas := []*runningReconciler{startReconciler(t, srv), startReconciler(t, srv)}
-		checkRunsPerNode(t, srv, "web", [3]int{1, 1, 1})
+		checkExecutions(t, srv, 1, 1, 1)
 
 		_, err := consulexec.Stop(t.Context(), "enroll-v1", consulexec.WithClient(srv.Client()))
 		if err != nil {
