@@ -84,7 +84,8 @@ func TestInputBeyondItsLimitIsRefusedWithoutBeingCopied(t *testing.T) {
 	for _, test := range tests {
 		t.Run(test.option, func(t *testing.T) {
 			check(t, test.option, "ls", func() []Option { return []Option{test.make()} })
-			check(t, test.option, "ls", func() []Option { return []Option{test.make(), WithFlagNames(asFlag)} })
+			options := func() []Option { return []Option{test.make(), WithFlagNames(asFlag)} }
+			check(t, test.option, "ls", options)
 		})
 	}
 	t.Run("command", func(t *testing.T) {
