@@ -122,7 +122,7 @@ func (c Changes) add(run *Run) {
 	for name, change := range run.Started {
 		// Keep the earliest count of passing instances. This run's count reflects a bad release,
 		// which may have removed or added instances.
-		if earlier := c.Of(name); earlier.Passing > 0 && earlier.Instances == change.Instances {
+		if earlier := c.Of(name); earlier.Passing > 0 && earlier.CountsAlike(change.Instances) {
 			change.Passing = earlier.Passing
 		}
 		c[hashOf(name)] = change

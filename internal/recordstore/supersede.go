@@ -27,6 +27,9 @@ func (l *Lock) Supersede(
 			return false, s.unusableGroup(fmt.Sprintf("cannot be stored (%v)", err))
 		}
 		ops = append(ops, &api.KVTxnOp{Verb: api.KVCAS, Key: s.groupKey(), Value: value, Index: s.groupIndex})
+		for _, name := range s.absentGroups {
+			ops = append(ops, &api.KVTxnOp{Verb: api.KVCheckNotExists, Key: l.store.groupKey(name)})
+		}
 	}
 	for _, p := range s.ToSupersede() {
 		ops = append(ops, supersedeOps(p, l.view.call)...)

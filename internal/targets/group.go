@@ -76,7 +76,7 @@ func (e earlierRuns) vouchFor(name string) bool {
 // isSuspect reports whether an earlier run may have broken, drained or deregistered the service on a node.
 func (e earlierRuns) isSuspect(name string) bool {
 	change := e.changed.Of(name)
-	return change.IsSuspect && change.Service == e.cfg.Service
+	return change.IsSuspect && change.AreOf(e.cfg.Service)
 }
 
 // hasFailed reports whether a node is a suspect on which a predecessor failed.
@@ -88,7 +88,7 @@ func (e earlierRuns) hasFailed(name string) bool {
 // the node, that is, whether both use the same service and the same expression for instance IDs.
 func (e earlierRuns) countsAlike(name string) bool {
 	own := deploygroup.Instances{Service: e.cfg.Service, IDs: textOf(e.cfg.InstanceIDs)}
-	return e.changed.Of(name).Instances == own
+	return e.changed.Of(name).CountsAlike(own)
 }
 
 // waiverOf returns a waiver that lets a suspect match even if it has lost the instances by which it
