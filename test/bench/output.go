@@ -19,7 +19,7 @@ var (
 	workPattern      = regexpFlag("work", "output: measure only the work that matches this `regexp`")
 	interfacePattern = regexpFlag("interface", "output: measure only the interfaces that match this `regexp`")
 	programPath      = flag.String("program", "", "output: measure this `binary` instead of cmd/consul-exec")
-	compareSSH       = flag.Bool("ssh", false, "output: compare real agents with OpenSSH, which needs sshd in the PATH")
+	compareSSH       = flag.Bool("ssh", false, "output: compare real agents with OpenSSH; needs sshd")
 )
 
 // regexpFlag defines a flag whose default matches everything.

@@ -102,7 +102,9 @@ func (b *outputBench) nodeNames() []string {
 }
 
 // clientCommand returns the command that starts the client of an interface, which will run in dir.
-func (b *outputBench) clientCommand(ctx context.Context, iface outputInterface, dir string) (*exec.Cmd, error) {
+func (b *outputBench) clientCommand(
+	ctx context.Context, iface outputInterface, dir string,
+) (*exec.Cmd, error) {
 	command := cmp.Or(b.workload.realCommand, fakeCommand)
 	args := slices.Concat(iface.args, []string{"-node=^" + outputNodePrefix, command})
 

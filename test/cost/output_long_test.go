@@ -74,7 +74,8 @@ func TestOutputBeyondTheTotalFailsUnlessTheCallerHasIt(t *testing.T) {
 					t.Errorf("the Result keeps %d bytes, want %d", kept, test.wantKept)
 				}
 				err := result.Err()
-				if (err != nil) != test.wantErr || (err != nil && !strings.Contains(err.Error(), "WithoutOutput")) {
+				lacksAdvice := err != nil && !strings.Contains(err.Error(), "WithoutOutput")
+				if (err != nil) != test.wantErr || lacksAdvice {
 					t.Errorf("got the error %v, want one that names a way out: %t", err, test.wantErr)
 				}
 			})

@@ -342,7 +342,11 @@ func conformMatchesOnMissingKeys(t *testing.T, client *api.Client) {
 		{filter: `not Meta.rack matches "^b"`, wantOfConsul: "web-1", want: "web-1"},
 		{filter: `not (Meta.rack not matches "^b")`, wantOfConsul: "web-2", want: "web-2"},
 		{filter: `not not Meta.rack matches b`, wantOfConsul: "db-1 off-1 web-2", want: "web-2"},
-		{filter: `not (Node == x or not Meta.rack matches b)`, wantOfConsul: "db-1 off-1 web-2", want: "web-2"},
+		{
+			filter:       `not (Node == x or not Meta.rack matches b)`,
+			wantOfConsul: "db-1 off-1 web-2",
+			want:         "web-2",
+		},
 		{filter: `((((((Meta.rack matches b))))))`, wantOfConsul: "db-1 off-1 web-2", want: "web-2"},
 
 		{

@@ -40,7 +40,9 @@ func interruptedRecord(name, command string, opts ...consulexec.Option) released
 		wantContinued: "succeeded; n01: exit 0, n02: exit 0, n03: exit 0",
 		wantStarted:   "n01 n02 n03",
 		wantStopped:   "stopped; n01: exit 0, n02: killed, n03: skipped",
-		successors:    []successor{{options: append(options{rollbackOfRun}, opts...), wantBatches: "n01 | n02"}},
+		successors: []successor{
+			{options: append(options{rollbackOfRun}, opts...), wantBatches: "n01 | n02"},
+		},
 	}
 }
 
