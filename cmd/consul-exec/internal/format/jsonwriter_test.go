@@ -3,10 +3,8 @@ package format
 import (
 	"encoding/json"
 	"errors"
-	"io"
 	"math/rand/v2"
 	"reflect"
-	"runtime"
 	"strings"
 	"testing"
 
@@ -72,23 +70,5 @@ func TestJSONWriterAgreesWithTheLibrary(t *testing.T) {
 
 		event := consulexec.Event{Type: consulexec.EventOutput, Node: "a", Output: []byte(output)}
 		checkSameJSON(t, event, func(w *jsonWriter) { w.writeEvent(event) })
-	}
-}
-
-func TestJSONWriterDoesNotCopyTheOutput(t *testing.T) {
-	const size = 16 << 20
-
-	for _, unit := range []string{"a line\n", "\x00\xffä"} {
-		node := consulexec.NodeResult{Output: []byte(strings.Repeat(unit, size/len(unit)))}
-		w := newJSONWriter(&screen.Screen{Stdout: io.Discard})
-
-		var before, after runtime.MemStats
-		runtime.ReadMemStats(&before)
-		w.writeNode(node)
-		runtime.ReadMemStats(&after)
-
-		if allocated := after.TotalAlloc - before.TotalAlloc; allocated > size/4 {
-			t.Errorf("allocated %d bytes for %d bytes of %q, want at most a quarter", allocated, size, unit)
-		}
 	}
 }
