@@ -48,7 +48,10 @@ func TestSlowCallbackDoesNotMakeTheRunBufferOutput(t *testing.T) {
 		}
 
 		client := consulexec.WithClient(srv.Client())
-		_, err := consulexec.Run(t.Context(), "x", client, consulexec.OnOutput(onOutput))
+		_, err := consulexec.Run(t.Context(), "x", client,
+			consulexec.OnOutput(onOutput),
+			consulexec.WithoutOutput(),
+		)
 
 		checkNoError(t, err)
 		if received != total {
