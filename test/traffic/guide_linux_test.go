@@ -59,7 +59,9 @@ func serviceDefinition(t *testing.T, port int, token string) string {
 	block := replace(t, guideBlock(t, "service {"),
 		"8080", fmt.Sprint(port),
 		"check {", fmt.Sprintf("token = %q\ncheck {", token))
-	return replaceTimes(t, block, `interval = "10s"`, "interval = \"1s\"\ntimeout = \"2m\"")
+
+	// Keep the check's default timeout, because each wait for health lasts at least that long.
+	return replaceTimes(t, block, `interval = "10s"`, `interval = "1s"`)
 }
 
 // scriptBlock returns commands that write deploy.sh. Its command hook calls [trial.ServeHTTP].
