@@ -51,7 +51,7 @@ func (w *Writer) Run(ctx context.Context) {
 		// Retry the whole write rather than a single request, so that each attempt uses the latest
 		// values, and Flush can run between attempts.
 		for consul.Sleep(ctx, writeDelay) {
-			err := w.write(ctx, keepNewMark, func(request func(context.Context) error) error {
+			err := w.write(ctx, keepNewMark, w.whileLocked, func(request func(context.Context) error) error {
 				return client.Try(ctx, op, request)
 			})
 			if errors.Is(err, consul.ErrSessionLost) {
@@ -68,19 +68,32 @@ func (w *Writer) Run(ctx context.Context) {
 // Flush writes the changes now. It fails with consul.ErrSessionLost if the session has lost the
 // lock.
 func (w *Writer) Flush(ctx context.Context) error {
-	return w.flush(ctx, keepNewMark)
+	return w.flush(ctx, keepNewMark, w.whileLocked)
 }
 
-// Close is the final Flush of a call that is about to return the results in the record. It also
-// deletes the key "new", so that later calls know that those results were returned. No other write
-// may follow.
+// FlushLast is the final Flush of a session. Unlike Flush, it also succeeds if the session has
+// already ended, until another call has checkpointed that session. No other write may follow.
+func (w *Writer) FlushLast(ctx context.Context) error {
+	return w.flushLast(ctx, keepNewMark)
+}
+
+// Close is the FlushLast of a call that is about to return the results in the record. It also
+// deletes the key "new", so that later calls know that those results were returned.
 func (w *Writer) Close(ctx context.Context) error {
-	return w.flush(ctx, deleteNewMark)
+	return w.flushLast(ctx, deleteNewMark)
 }
 
-func (w *Writer) flush(ctx context.Context, policy markPolicy) error {
+func (w *Writer) flushLast(ctx context.Context, policy markPolicy) error {
+	err := w.flush(ctx, policy, w.whileLocked)
+	if errors.Is(err, consul.ErrSessionLost) {
+		return w.flush(ctx, policy, w.untilCheckpointed)
+	}
+	return err
+}
+
+func (w *Writer) flush(ctx context.Context, policy markPolicy, guard guard) error {
 	client := w.store.client
-	return w.write(ctx, policy, func(request func(context.Context) error) error {
+	return w.write(ctx, policy, guard, func(request func(context.Context) error) error {
 		return client.Do(ctx, w.operation(), request)
 	})
 }
@@ -97,11 +110,44 @@ const (
 	deleteNewMark
 )
 
+// A guard returns the operation on the key "lock" that makes a transaction fail if another call may
+// have held the lock since the Writer's session took it.
+type guard func(context.Context) (*api.KVTxnOp, error)
+
+var errLockLost = fmt.Errorf("%w: it no longer holds the lock", consul.ErrSessionLost)
+
+// whileLocked is the guard for a session that holds the lock.
+func (w *Writer) whileLocked(context.Context) (*api.KVTxnOp, error) {
+	return w.store.checkHolder(w.session), nil
+}
+
+// untilCheckpointed is the guard for a session that has ended. No call can take the lock while its
+// value still names that session, so the Writer's changes are still the newest.
+func (w *Writer) untilCheckpointed(ctx context.Context) (*api.KVTxnOp, error) {
+	lock, err := w.store.get(ctx, lockKey)
+	if err != nil {
+		return nil, err
+	}
+	if lock == nil || lock.Session != "" || parseHolder(lock.Value).Session != w.session {
+		return nil, errLockLost
+	}
+
+	// Another call may have begun the checkpoint, and would overwrite these changes with what it read
+	// earlier. New flags change the key's index, so that call has to read the record again.
+	return &api.KVTxnOp{
+		Verb:  api.KVCAS,
+		Key:   w.store.key(lockKey),
+		Value: lock.Value,
+		Flags: lock.Flags + 1,
+		Index: lock.ModifyIndex,
+	}, nil
+}
+
 // A sender makes a request, as [consul.Client.Try] or [consul.Client.Do] does.
 type sender func(request func(context.Context) error) error
 
 // write writes all unsaved changes, in as many transactions as necessary.
-func (w *Writer) write(ctx context.Context, policy markPolicy, send sender) error {
+func (w *Writer) write(ctx context.Context, policy markPolicy, guard guard, send sender) error {
 	select {
 	case w.writing <- struct{}{}:
 		defer func() { <-w.writing }()
@@ -113,7 +159,7 @@ func (w *Writer) write(ctx context.Context, policy markPolicy, send sender) erro
 	for len(ops) > 0 {
 		size := fitIntoTransaction(ops)
 		current.IsAhead = size < len(ops)
-		err := send(func(ctx context.Context) error { return w.transact(ctx, current, ops[:size]) })
+		err := send(func(ctx context.Context) error { return w.transact(ctx, guard, current, ops[:size]) })
 		if err != nil {
 			return err
 		}
@@ -147,7 +193,7 @@ func (w *Writer) snapshot(policy markPolicy) ([]*api.KVTxnOp, summary) {
 	// If only the progress changed, a transaction is still needed. The progress is part of the
 	// summary, which every transaction writes, so any operation will do.
 	if len(ops) == 0 && w.view.Contents.summary.Progress != w.savedProgress {
-		ops = append(ops, w.store.checkHolder(w.session))
+		ops = append(ops, &api.KVTxnOp{Verb: api.KVGet, Key: w.store.key(lockKey)})
 	}
 	if len(ops) == 0 {
 		return nil, summary{}
@@ -181,15 +227,20 @@ func (w *Writer) markSaved(ops []*api.KVTxnOp) {
 	}
 }
 
-// transact applies ops, provided that the session holds the lock.
+// transact applies ops, provided that the guard allows it.
 //
 // A request that failed may still reach Consul later, and could then overwrite an outcome with an
 // older one. To prevent that, each transaction also replaces the summary by compare-and-set. Once a
 // newer transaction has changed the summary, the late one fails.
-func (w *Writer) transact(ctx context.Context, current summary, ops []*api.KVTxnOp) error {
-	const holderIndex = 0
+func (w *Writer) transact(ctx context.Context, guard guard, current summary, ops []*api.KVTxnOp) error {
+	const guardIndex = 0
 
 	for range maxConflicts {
+		checkLock, err := guard(ctx)
+		if err != nil {
+			return err
+		}
+
 		w.numWrites++
 		current.Write = w.numWrites
 		replaceSummary := &api.KVTxnOp{
@@ -199,7 +250,7 @@ func (w *Writer) transact(ctx context.Context, current summary, ops []*api.KVTxn
 			Index: w.summaryIndex,
 		}
 
-		all := append([]*api.KVTxnOp{w.store.checkHolder(w.session), replaceSummary}, ops...)
+		all := append([]*api.KVTxnOp{checkLock, replaceSummary}, ops...)
 		results, failed, err := w.store.client.Transact(ctx, all)
 		if err != nil {
 			return err
@@ -208,8 +259,8 @@ func (w *Writer) transact(ctx context.Context, current summary, ops []*api.KVTxn
 			w.summaryIndex = indexOf(replaceSummary.Key, results)
 			return nil
 		}
-		if _, hasLostLock := failed[holderIndex]; hasLostLock {
-			return fmt.Errorf("%w: it no longer holds the lock", consul.ErrSessionLost)
+		if _, hasLostLock := failed[guardIndex]; hasLostLock {
+			return errLockLost
 		}
 
 		pair, err := w.store.get(ctx, summaryKey)

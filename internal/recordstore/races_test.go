@@ -5,6 +5,7 @@ import (
 	"maps"
 	"net/http"
 	"slices"
+	"sync"
 	"testing"
 	"time"
 
@@ -186,6 +187,43 @@ func TestNoNodeStartsTwiceWhereverACallIsOvertaken(t *testing.T) {
 			})
 		})
 	}
+}
+
+func TestLastWriteAndACheckpointAgreeWhereverTheyMeet(t *testing.T) {
+	// late has ended its session, and knows the outcome of only one of its nodes.
+	late := func(c *cluster) *testCall {
+		call := c.newCall().leaveAcks("a", "b")
+		call.writer.SetOutcome("a", failed)
+		return call
+	}
+	check := func(t *testing.T, c *cluster, next *testCall, writeErr error) {
+		t.Helper()
+		record := c.read()
+		checkNames(t, "Acked", record.AckedNames(), "a", "b")
+		checkCounts(t, record.summary.Counts, record.count())
+		checkCounts(t, next.count(), record.count())
+		checkEqual(t, "the outcome is saved", record.Acked["a"].Outcome.State == failed.State, writeErr == nil)
+	}
+
+	forEachRequest(t, "the checkpoint is slow", func(t *testing.T, c *cluster, interrupt interrupter) {
+		call, next := late(c), c.newCall()
+		writeErr := errLockLost
+		interrupt(next, after(func() { writeErr = call.writer.FlushLast(t.Context()) }))
+
+		next.lock()
+
+		check(t, c, next, writeErr)
+	})
+	forEachRequest(t, "the write is slow", func(t *testing.T, c *cluster, interrupt interrupter) {
+		call, next := late(c), c.newCall()
+		checkpoint := sync.OnceFunc(func() { next.lock() })
+		interrupt(call, after(checkpoint))
+
+		writeErr := call.writer.FlushLast(t.Context())
+		checkpoint()
+
+		check(t, c, next, writeErr)
+	})
 }
 
 func TestNoNodeStartsAfterStopWhereverItComes(t *testing.T) {

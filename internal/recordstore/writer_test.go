@@ -180,6 +180,54 @@ func TestWriterWithoutTheLockWritesNothing(t *testing.T) {
 	})
 }
 
+func TestLastWriteMayFollowTheEndOfItsSession(t *testing.T) {
+	withCluster(t, func(t *testing.T, c *cluster) {
+		names := fleet(2 * consul.MaxTxnOps)
+		call := c.newCall().leaveAcks(names...)
+		for _, name := range names {
+			call.writer.SetOutcome(name, succeeded)
+		}
+
+		must(t, call.writer.FlushLast(t.Context()))
+
+		checkCounts(t, c.status().Counts, Counts{nodes.StateSucceeded: len(names)})
+		checkEqual(t, "the results are new", c.has(newKey), true)
+		checkEqual(t, "the session needs a checkpoint", c.read().Contents.lock.needsCheckpoint(), true)
+	})
+}
+
+func TestLastWriteAfterItsSessionSavesMereProgress(t *testing.T) {
+	withCluster(t, func(t *testing.T, c *cluster) {
+		progress := nodes.Progress{Batch: 1, Batches: 2}
+		call := c.newCall().leaveAcks("a")
+		call.writer.SetProgress(progress)
+
+		must(t, call.writer.FlushLast(t.Context()))
+
+		checkEqual(t, "Progress", c.read().Progress(), progress)
+	})
+}
+
+func TestLastWriteComesTooLate(t *testing.T) {
+	changes := map[string]func(*cluster){
+		"after a checkpoint":         func(c *cluster) { c.takeOver() },
+		"after the next call's lock": func(c *cluster) { c.newCall().lock() },
+		"after the next call's end":  func(c *cluster) { c.newCall().leaveAcks("b") },
+		"after the lock's deletion":  func(c *cluster) { c.delete(lockKey) },
+	}
+	for name, change := range changes {
+		runWithCluster(t, name, func(t *testing.T, c *cluster) {
+			call := c.newCall().leaveAcks("a")
+			call.writer.SetOutcome("a", succeeded)
+			change(c)
+
+			checkError(t, call.writer.Close(t.Context()), consul.ErrSessionLost)
+
+			checkEqual(t, "a has succeeded", c.read().Acked["a"].Outcome.IsSuccess(), false)
+		})
+	}
+}
+
 func TestAckIsNeededUntilItsWriteIsConfirmed(t *testing.T) {
 	withCluster(t, func(t *testing.T, c *cluster) {
 		c.newCall().succeedOn("earlier")

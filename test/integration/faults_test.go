@@ -33,6 +33,32 @@ func TestCommandRunsAtMostOnceWhenAnAgentFails(t *testing.T) {
 	})
 }
 
+// The session ends after the command has exited, and before the call has saved the outcome.
+func TestStatusSucceedsIfTheSessionEndsBeforeTheLastWrite(t *testing.T) {
+	testenv.RequireLinux(t)
+	needsConsul(t)
+	client := startCluster(t, devcluster.Config{Nodes: devcluster.Nodes(1, 0)}).Client("server-1")
+
+	rec := testutil.NewRecorder(t, client)
+	rec.Hook = func(call string) {
+		if !strings.HasPrefix(call, "exit ") {
+			return
+		}
+		if _, err := client.Session().Destroy(rec.Sessions()[0], nil); err != nil {
+			t.Error(err)
+		}
+	}
+	result, err := rec.New("true", longAckTimeout, consulexec.WithID("late", time.Hour)).Run(t.Context())
+	checkErrorText(t, err, "")
+	checkStates(t, result, "server-1: exit 0")
+
+	status, err := consulexec.Status(t.Context(), "late", consulexec.WithClient(client))
+	if err != nil {
+		t.Fatal(err)
+	}
+	checkErrorText(t, status.Err(), "")
+}
+
 // floodStderr prints many chunks to standard error. It includes NUL bytes and
 // text that looks like the runner's trailer.
 const floodStderr = `

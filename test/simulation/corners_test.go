@@ -36,6 +36,10 @@ var corners = []string{
 	"workload=concurrent deploy, release=fails and crashes, interrupt-at=first call, " +
 		"fault=sessions end, at=command of web-1",
 
+	// The session may end between the last exit and the last write of the record.
+	"workload=output, limits=growing batches, selection=names, exclusion=name, fault=deletions fail, " +
+		"at=command of web-2, second-fault=sessions end, second-at=random request",
+
 	// The second copy of an event finds its job.
 	"workload=recovery, agent=repeats events, fault=deletions fail, at=first call",
 
