@@ -202,7 +202,8 @@ func TestLastWriteAndACheckpointAgreeWhereverTheyMeet(t *testing.T) {
 		checkNames(t, "Acked", record.AckedNames(), "a", "b")
 		checkCounts(t, record.summary.Counts, record.count())
 		checkCounts(t, next.count(), record.count())
-		checkEqual(t, "the outcome is saved", record.Acked["a"].Outcome.State == failed.State, writeErr == nil)
+		isSaved := record.Acked["a"].Outcome.State == failed.State
+		checkEqual(t, "the outcome is saved", isSaved, writeErr == nil)
 	}
 
 	forEachRequest(t, "the checkpoint is slow", func(t *testing.T, c *cluster, interrupt interrupter) {
