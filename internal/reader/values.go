@@ -56,7 +56,7 @@ func (v *valueStore) read(ctx context.Context, entries []*entry) (group, rest []
 	var results api.TxnResults
 	var missing consul.TxnErrors
 	err = v.client.Do(ctx, op, func(ctx context.Context) (err error) {
-		results, missing, err = v.transact(ctx, api.KVGet, entries)
+		results, missing, err = v.get(ctx, entries)
 		if err != nil || missing != nil {
 			return err
 		}
@@ -88,6 +88,27 @@ func (v *valueStore) read(ctx context.Context, entries []*entry) (group, rest []
 		entries[i].pair = result.KV
 	}
 	return entries[:len(results)], entries[len(results):], nil
+}
+
+// get makes one attempt to read the values of the first maxOps entries, and returns either the values
+// or the keys that no longer exist.
+//
+// A leader that has just restarted answers a transaction from an old state, which may lack a key that
+// its predecessor has listed. If that is a node's last chunk, no gap would reveal the loss. So before
+// get believes that a key is gone, it makes a consistent read, which succeeds only once the leader has
+// applied its log.
+func (v *valueStore) get(ctx context.Context, entries []*entry) (api.TxnResults, consul.TxnErrors, error) {
+	results, missing, err := v.transact(ctx, api.KVGet, entries)
+	if err != nil || missing == nil {
+		return results, nil, err
+	}
+
+	query := v.client.Query(ctx)
+	query.RequireConsistent = true
+	if _, _, err := v.client.API.KV().Get(v.folder+"any", query); err != nil {
+		return nil, nil, err
+	}
+	return v.transact(ctx, api.KVGet, entries)
 }
 
 // delete deletes entries from Consul, which keeps listings short however much output there is. It
