@@ -446,3 +446,15 @@ func TestForgedLockDeletesNothing(t *testing.T) {
 		})
 	}
 }
+
+func TestOwnCheckpointCountsTheAcksThatADeadCallHasRecorded(t *testing.T) {
+	withCluster(t, func(t *testing.T, c *cluster) {
+		call := c.newCall().leaveAcks("a")
+		c.once(startingWith(2, transactions), exectest.Deny)
+		checkError(t, c.newCall().waitUnlocked(t.Context()), consul.ErrPermissionDenied)
+
+		must(t, call.close(t.Context(), true))
+
+		checkCounts(t, c.read().summary.Counts, Counts{nodes.StateRunning: 1})
+	})
+}

@@ -13,6 +13,11 @@ func (c *Contents) checkLockUnchanged() *api.KVTxnOp {
 	return checkIndex(c.layout.key(lockKey), c.lock.index)
 }
 
+// checkSummaryUnchanged returns a check that no [Writer] has written since the contents were read.
+func (c *Contents) checkSummaryUnchanged() *api.KVTxnOp {
+	return checkIndex(c.layout.key(summaryKey), c.summaryIndex)
+}
+
 // checkHead returns a check that the record has not been created, deleted or replaced since it was read.
 func (c *Contents) checkHead() *api.KVTxnOp {
 	return checkIndex(c.layout.key(headKey), c.headIndex)

@@ -25,8 +25,8 @@ const (
 	// adds a third, and Consul accepts 512 KB.
 	maxWriteBytes = 300 << 10
 
-	// maxWriteOps leaves room in each transaction for the check of the lock, and for the summary.
-	maxWriteOps = consul.MaxTxnOps - 2
+	// maxWriteOps leaves room in each transaction for the checks of a guard, and for the summary.
+	maxWriteOps = consul.MaxTxnOps - 3
 
 	// maxConflicts is how many times a transaction may find the summary changed before the write
 	// gives up. Two conflicts can occur without another writer: one caused by an earlier attempt,
@@ -72,7 +72,8 @@ func (w *Writer) Flush(ctx context.Context) error {
 }
 
 // FlushLast is the final Flush of a session. Unlike Flush, it also succeeds if the session has
-// already ended, until another call has checkpointed that session. No other write may follow.
+// already ended, unless another call has checkpointed that session or stopped the run. No other write
+// may follow.
 func (w *Writer) FlushLast(ctx context.Context) error {
 	return w.flushLast(ctx, keepNewMark)
 }
@@ -110,36 +111,31 @@ const (
 	deleteNewMark
 )
 
-// A guard returns the operation on the key "lock" that makes a transaction fail if another call may
-// have held the lock since the Writer's session took it.
-type guard func(context.Context) (*api.KVTxnOp, error)
+// A guard returns the checks that make a transaction fail if the record is no longer the Writer's
+// to change.
+type guard func(context.Context) ([]*api.KVTxnOp, error)
 
 var errLockLost = fmt.Errorf("%w: it no longer holds the lock", consul.ErrSessionLost)
 
 // whileLocked is the guard for a session that holds the lock.
-func (w *Writer) whileLocked(context.Context) (*api.KVTxnOp, error) {
-	return w.store.checkHolder(w.session), nil
+func (w *Writer) whileLocked(context.Context) ([]*api.KVTxnOp, error) {
+	return []*api.KVTxnOp{w.store.checkHolder(w.session)}, nil
 }
 
 // untilCheckpointed is the guard for a session that has ended. No call can take the lock while its
-// value still names that session, so the Writer's changes are still the newest.
-func (w *Writer) untilCheckpointed(ctx context.Context) (*api.KVTxnOp, error) {
+// value still names that session, so the Writer's changes are still the newest. A successor needs
+// no lock to supersede the run, so the guard also checks the stop mark.
+func (w *Writer) untilCheckpointed(ctx context.Context) ([]*api.KVTxnOp, error) {
 	lock, err := w.store.get(ctx, lockKey)
 	if err != nil {
 		return nil, err
 	}
-	if lock == nil || lock.Session != "" || parseHolder(lock.Value).Session != w.session {
+	if lock == nil || parseHolder(lock.Value).Session != w.session {
 		return nil, errLockLost
 	}
-
-	// Another call may have begun the checkpoint, and would overwrite these changes with what it read
-	// earlier. New flags change the key's index, so that call has to read the record again.
-	return &api.KVTxnOp{
-		Verb:  api.KVCAS,
-		Key:   w.store.key(lockKey),
-		Value: lock.Value,
-		Flags: lock.Flags + 1,
-		Index: lock.ModifyIndex,
+	return []*api.KVTxnOp{
+		checkIndex(w.store.key(lockKey), lock.ModifyIndex),
+		checkIndex(w.store.key(stopKey), w.view.Contents.stopIndex),
 	}, nil
 }
 
@@ -233,10 +229,8 @@ func (w *Writer) markSaved(ops []*api.KVTxnOp) {
 // older one. To prevent that, each transaction also replaces the summary by compare-and-set. Once a
 // newer transaction has changed the summary, the late one fails.
 func (w *Writer) transact(ctx context.Context, guard guard, current summary, ops []*api.KVTxnOp) error {
-	const guardIndex = 0
-
 	for range maxConflicts {
-		checkLock, err := guard(ctx)
+		checks, err := guard(ctx)
 		if err != nil {
 			return err
 		}
@@ -250,7 +244,7 @@ func (w *Writer) transact(ctx context.Context, guard guard, current summary, ops
 			Index: w.summaryIndex,
 		}
 
-		all := append([]*api.KVTxnOp{checkLock, replaceSummary}, ops...)
+		all := slices.Concat(checks, []*api.KVTxnOp{replaceSummary}, ops)
 		results, failed, err := w.store.client.Transact(ctx, all)
 		if err != nil {
 			return err
@@ -259,7 +253,7 @@ func (w *Writer) transact(ctx context.Context, guard guard, current summary, ops
 			w.summaryIndex = indexOf(replaceSummary.Key, results)
 			return nil
 		}
-		if _, hasLostLock := failed[guardIndex]; hasLostLock {
+		if hasAnyFailed(failed, len(checks)) {
 			return errLockLost
 		}
 

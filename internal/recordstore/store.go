@@ -67,6 +67,16 @@ func (s store) transactWithResults(
 	return results, failed, err
 }
 
+// hasAnyFailed reports whether any of the first n operations of a transaction has failed.
+func hasAnyFailed(failed consul.TxnErrors, n int) bool {
+	for index := range failed {
+		if index < n {
+			return true
+		}
+	}
+	return false
+}
+
 // indexOf returns the ModifyIndex of key after a transaction, or 0 if results do not include the
 // key.
 func indexOf(key string, results api.TxnResults) uint64 {

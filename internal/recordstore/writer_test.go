@@ -192,7 +192,6 @@ func TestLastWriteMayFollowTheEndOfItsSession(t *testing.T) {
 
 		checkCounts(t, c.status().Counts, Counts{nodes.StateSucceeded: len(names)})
 		checkEqual(t, "the results are new", c.has(newKey), true)
-		checkEqual(t, "the session needs a checkpoint", c.read().Contents.lock.needsCheckpoint(), true)
 	})
 }
 
@@ -208,12 +207,26 @@ func TestLastWriteAfterItsSessionSavesMereProgress(t *testing.T) {
 	})
 }
 
+// Peek gives up if the lock keeps changing.
+func TestLastWriteAfterItsSessionLeavesTheLockAlone(t *testing.T) {
+	withCluster(t, func(t *testing.T, c *cluster) {
+		call := c.newCall().leaveAcks("a")
+		call.writer.SetOutcome("a", succeeded)
+		before := c.read().Contents.lock
+
+		must(t, call.writer.FlushLast(t.Context()))
+
+		checkEqual(t, "the lock", c.read().Contents.lock, before)
+	})
+}
+
 func TestLastWriteComesTooLate(t *testing.T) {
 	changes := map[string]func(*cluster){
 		"after a checkpoint":         func(c *cluster) { c.takeOver() },
 		"after the next call's lock": func(c *cluster) { c.newCall().lock() },
 		"after the next call's end":  func(c *cluster) { c.newCall().leaveAcks("b") },
 		"after the lock's deletion":  func(c *cluster) { c.delete(lockKey) },
+		"after a stop mark":          func(c *cluster) { must(c.t, c.newCall().RequestStop(c.t.Context())) },
 	}
 	for name, change := range changes {
 		runWithCluster(t, name, func(t *testing.T, c *cluster) {
