@@ -185,6 +185,22 @@ func TestListingEndsOnlyAfterAllKeysThatExist(t *testing.T) {
 		})
 	})
 
+	t.Run("one is deleted while Consul is slow", func(t *testing.T) {
+		synctest.Test(t, func(t *testing.T) {
+			const latency = 4 * time.Second // three requests take longer than the timeout of one
+			srv, r := newTestReader(t, 3)
+			srv.Fault(exectest.Fault{Delay: latency})
+			startReader(t, r)
+			time.Sleep(latency + time.Second) // the keys have been listed
+
+			srv.Delete(r.folder + "node-001/ack")
+
+			if got, _ := receiveListing(t, r); got != 2 {
+				t.Errorf("got %d messages, want the other 2", got)
+			}
+		})
+	})
+
 	wrongAnswers := map[string]exectest.Fault{
 		"a gateway has no route for the listing": {Do: exectest.Respond(http.StatusNotFound, "")},
 		"an answer has empty results": {

@@ -49,28 +49,16 @@ type valueStore struct {
 // If any of the requested keys no longer exists, Consul returns no values at all. In that case
 // group is empty, and rest contains all entries except the missing ones.
 func (v *valueStore) read(ctx context.Context, entries []*entry) (group, rest []*entry, err error) {
-	op := consul.Operation{
-		Action:     "read values under " + v.folder,
-		Permission: "key:read on " + v.folder,
-	}
-	var results api.TxnResults
-	var missing consul.TxnErrors
-	err = v.client.Do(ctx, op, func(ctx context.Context) (err error) {
-		results, missing, err = v.get(ctx, entries)
-		if err != nil || missing != nil {
-			return err
-		}
+	results, missing, err := v.get(ctx, entries)
 
-		// Results are matched to entries by position, so each entry must have one.
-		results = slices.DeleteFunc(results, func(r *api.TxnResult) bool {
-			return r == nil || r.KV == nil
-		})
-		numKeys := min(len(entries), v.maxOps) // computed after transact, which may lower maxOps
-		if len(results) != numKeys {
-			return fmt.Errorf("%d values for %d keys", len(results), numKeys)
+	// A leader that has just restarted answers a transaction from an old state, which may lack a key
+	// that its predecessor has listed. If that is a node's last chunk, no gap would reveal the loss.
+	if err == nil && missing != nil {
+		if err := v.waitForLeader(ctx); err != nil {
+			return nil, nil, err
 		}
-		return nil
-	})
+		results, missing, err = v.get(ctx, entries)
+	}
 	if err != nil {
 		return nil, nil, err
 	}
@@ -90,25 +78,50 @@ func (v *valueStore) read(ctx context.Context, entries []*entry) (group, rest []
 	return entries[:len(results)], entries[len(results):], nil
 }
 
-// get makes one attempt to read the values of the first maxOps entries, and returns either the values
-// or the keys that no longer exist.
-//
-// A leader that has just restarted answers a transaction from an old state, which may lack a key that
-// its predecessor has listed. If that is a node's last chunk, no gap would reveal the loss. So before
-// get believes that a key is gone, it makes a consistent read, which succeeds only once the leader has
-// applied its log.
-func (v *valueStore) get(ctx context.Context, entries []*entry) (api.TxnResults, consul.TxnErrors, error) {
-	results, missing, err := v.transact(ctx, api.KVGet, entries)
-	if err != nil || missing == nil {
-		return results, nil, err
-	}
+// get returns either the values of the first maxOps entries, or those of their keys that Consul does
+// not find.
+func (v *valueStore) get(
+	ctx context.Context,
+	entries []*entry,
+) (results api.TxnResults, missing consul.TxnErrors, err error) {
+	err = v.client.Do(ctx, v.readOperation(), func(ctx context.Context) (err error) {
+		results, missing, err = v.transact(ctx, api.KVGet, entries)
+		if err != nil || missing != nil {
+			return err
+		}
 
-	query := v.client.Query(ctx)
-	query.RequireConsistent = true
-	if _, _, err := v.client.API.KV().Get(v.folder+"any", query); err != nil {
-		return nil, nil, err
+		// Results are matched to entries by position, so each entry must have one.
+		results = slices.DeleteFunc(results, func(r *api.TxnResult) bool {
+			return r == nil || r.KV == nil
+		})
+		numKeys := min(len(entries), v.maxOps) // computed after transact, which may lower maxOps
+		if len(results) != numKeys {
+			return fmt.Errorf("%d values for %d keys", len(results), numKeys)
+		}
+		return nil
+	})
+	return results, missing, err
+}
+
+// waitForLeader makes a consistent read, which succeeds only once the leader has applied its log.
+func (v *valueStore) waitForLeader(ctx context.Context) error {
+	return v.client.Do(ctx, v.readOperation(), func(ctx context.Context) error {
+		query := v.client.Query(ctx)
+		query.RequireConsistent = true
+
+		pair, meta, err := v.client.API.KV().Get(v.folder+"any", query)
+		if err != nil {
+			return err
+		}
+		return consul.CheckAnswer(meta, pair == nil)
+	})
+}
+
+func (v *valueStore) readOperation() consul.Operation {
+	return consul.Operation{
+		Action:     "read values under " + v.folder,
+		Permission: "key:read on " + v.folder,
 	}
-	return v.transact(ctx, api.KVGet, entries)
 }
 
 // delete deletes entries from Consul, which keeps listings short however much output there is. It

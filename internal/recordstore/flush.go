@@ -72,8 +72,8 @@ func (w *Writer) Flush(ctx context.Context) error {
 }
 
 // FlushLast is the final Flush of a session. Unlike Flush, it also succeeds if the session has
-// already ended, unless another call has checkpointed that session or stopped the run. No other write
-// may follow.
+// already ended, unless another call has checkpointed that session or stopped the run. Only FlushLast
+// or Close may follow.
 func (w *Writer) FlushLast(ctx context.Context) error {
 	return w.flushLast(ctx, keepNewMark)
 }
