@@ -567,8 +567,8 @@ func killReturnsInTime(c *checker, h *history) {
 			"How long a kill takes: five if the run uses WithoutDiscovery without WithNodes") {
 			limit += 5 * time.Second
 		}
-		hadAgentFault := slices.ContainsFunc(allNodes, h.hadAgentFault)
-		if c.except(hadAgentFault,
+		mayLackConfirmation := slices.ContainsFunc(allNodes, h.hadAgentFault) || call.lostKeys
+		if c.except(mayLackConfirmation,
 			"How long a kill takes: A node does not confirm the kill: Up to about 35 seconds") {
 			limit = 40 * time.Second
 		}
