@@ -241,6 +241,20 @@ func TestLastWriteComesTooLate(t *testing.T) {
 	}
 }
 
+// No node has started, so the next call's checkpoint leaves the summary as it is.
+func TestLastWriteFailsIfTheLockIsTakenAfterItsRead(t *testing.T) {
+	withCluster(t, func(t *testing.T, c *cluster) {
+		call := c.newCall().begin("a")
+		call.endSession()
+		call.writer.SetTargets(targetsIn(Down, "a"))
+		c.before(startingWith(2, transactions), func() { c.newCall().lock() })
+
+		checkError(t, call.writer.FlushLast(t.Context()), consul.ErrSessionLost)
+
+		checkCounts(t, c.read().count(), Counts{nodes.StatePending: 1})
+	})
+}
+
 func TestAckIsNeededUntilItsWriteIsConfirmed(t *testing.T) {
 	withCluster(t, func(t *testing.T, c *cluster) {
 		c.newCall().succeedOn("earlier")
