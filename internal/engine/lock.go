@@ -111,7 +111,7 @@ func (r *Run) discoverWithRecord(ctx context.Context) error {
 // checks may not be failing yet, and the floor would count it as healthy. In that case,
 // findAfterCheckLag gives the checks time to fail, and then finds the nodes again.
 func (r *Run) findAfterCheckLag(ctx context.Context) (targets.Found, error) {
-	found, err := r.finder.Find(ctx, consul.SessionLifetime, r.recorder.Knows)
+	found, err := r.finder.Find(ctx, consul.SessionLifetime, r.recorder.Record)
 	if err != nil {
 		return found, err
 	}
@@ -124,7 +124,7 @@ func (r *Run) findAfterCheckLag(ctx context.Context) (targets.Found, error) {
 	if !consul.Sleep(ctx, lag) {
 		return found, consul.ContextError(ctx)
 	}
-	return r.finder.Find(ctx, consul.SessionLifetime, r.recorder.Knows)
+	return r.finder.Find(ctx, consul.SessionLifetime, r.recorder.Record)
 }
 
 // setNodesWithRecord is like setNodes, but for a run with an ID, which also expects the nodes of
