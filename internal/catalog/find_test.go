@@ -119,13 +119,19 @@ func TestFindSelectsNodes(t *testing.T) {
 			name:         "expression",
 			selection:    Selection{Expression: "Meta.rack == r1"},
 			wantAlive:    []string{"a"},
+			wantRequests: 4, // one is for the agents that have not synced their metadata
+		},
+		{
+			name:         "an expression without metadata",
+			selection:    Selection{Expression: "Node == a"},
+			wantAlive:    []string{"a"},
 			wantRequests: 3,
 		},
 		{
 			name:         "an expression keeps an unknown name",
 			selection:    Selection{Names: []string{"down", "gone"}, Expression: "Meta.rack == r1"},
 			wantDown:     []string{"gone: not listed"},
-			wantRequests: 3,
+			wantRequests: 4,
 		},
 		{
 			name:         "service name",

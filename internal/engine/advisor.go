@@ -23,6 +23,7 @@ type advisor struct {
 
 	// These fields make sure that each warning is issued only once.
 	undecided            []string // see catalog.Nodes.Undecided; nil after the warning
+	unsynced             []string // see targets.Found.Unsynced; nil after the warning
 	hasWarnedOfNoCheck   bool
 	hasWarnedOfUncounted bool
 	hasWarnedOfContext   bool
@@ -38,6 +39,10 @@ func (a *advisor) warnOfNodesAndChecks() {
 	if len(a.undecided) > 0 {
 		a.warn("", explain.Undecided(a.undecided))
 		a.undecided = nil
+	}
+	if len(a.unsynced) > 0 {
+		a.warn("", explain.Unsynced(a.unsynced))
+		a.unsynced = nil
 	}
 	if a.cfg.MinHealthyTime > 0 && a.cfg.Service == "" && !a.hasWarnedOfNoCheck {
 		a.hasWarnedOfNoCheck = true

@@ -1,121 +1,216 @@
-// Package filter inspects and corrects expressions in Consul's filter language, before they are sent
+// Package filter inspects and rewrites expressions in Consul's filter language, before they are sent
 // to Consul. It does not evaluate them.
 //
-// Start with [RequireKeys]. syntax.go contains the parser, which follows the grammar of go-bexpr
-// v0.1.2, the library that Consul uses.
+// Its subject is the node that lacks a key which the expression compares. Consul answers for such a
+// node without saying so: "!=" is true, and so are both "matches" and "not matches". The mistyped
+//
+//	Meta.evn != "prod"
+//
+// therefore selects every node. Here a positive comparison is false for a missing key, and a negative
+// one is undecided. [Filter.Possible] and [Filter.Certain] let Consul find the nodes that depend on it.
+//
+// syntax.go contains the parser, which follows the grammar of go-bexpr v0.1.2, the library that Consul
+// uses.
 package filter
 
 import (
-	"maps"
+	"slices"
+	"strconv"
 	"strings"
 )
 
-// RequireKeys rewrites an expression so that "matches" and "not matches" select no node merely
-// because the node lacks the key. Consul evaluates both as true for a missing key, so
-//
-//	Meta.evn matches "^stag"
-//
-// would select every node. RequireKeys replaces such a comparison with the negation of its opposite,
-// which differs only in being false for a missing key:
-//
-//	not Meta.evn not matches "^stag"
-//
-// This form needs no parentheses, each level of which multiplies the time that Consul takes.
-//
-// Two kinds of comparison stay as they are:
-//
-//   - One that the expression negates. It already counts against a node that lacks the key, and
-//     rewriting it would select more nodes.
-//   - One that is combined by "and" with a condition that asks for nodes without the key, as in
-//     ("env" not in Meta or Meta.env == "dev") and Meta.env not matches "^prod".
-//
-// The result never selects a node that the original does not. An expression with a syntax error is
-// returned unchanged, so that Consul's error refers to the text that the user wrote.
-func RequireKeys(expression string) string {
-	root, isValid := parse(expression)
-	if !isValid {
-		return expression
+// A Key identifies an entry of one of a node's maps, such as the entry "env" of Meta.
+type Key struct{ Map, Name string }
+
+// A Filter is a parsed expression.
+type Filter struct {
+	expression string
+	terms      []term // in the order of the text
+	usesMaps   bool
+}
+
+// A term is a comparison of a key's value, together with any "not" that applies to nothing else.
+type term struct {
+	span
+	key    Key
+	quoted string // the name of the key, as a string of the filter language
+
+	isNegative bool // the expression as a whole asks for the comparison's test to fail
+	isInverted bool // an odd number of "not" applies to the term from outside
+	isEnclosed bool // the term is all that a pair of parentheses contains
+
+	// selectsMissing is true if Consul counts the term in favour of a node that lacks the key.
+	selectsMissing bool
+}
+
+// Parse parses an expression. After a syntax error, the methods of the Filter return the expression
+// unchanged, and Consul reports the error.
+func Parse(expression string) Filter {
+	f := Filter{expression: expression}
+	if root, isValid := parse(expression); isValid {
+		f.addTerms(root, false)
+	}
+	return f
+}
+
+// addTerms adds the terms in a part of the expression. isInverted says whether an odd number of
+// "not" applies to the part.
+func (f *Filter) addTerms(part node, isInverted bool) {
+	g, isEnclosed := part.(group)
+	if isEnclosed {
+		part = g.inner
 	}
 
+	if c, isNegated, isTerm := onlyComparisonOf(part); isTerm {
+		t := term{span: part.place(), isInverted: isInverted, isEnclosed: isEnclosed}
+		f.addTerm(t, c, isNegated != isInverted)
+		return
+	}
+
+	switch part := part.(type) {
+	case group:
+		f.addTerms(part, isInverted)
+	case negation:
+		f.addTerms(part.operand, !isInverted)
+	case junction:
+		for _, operand := range part.operands {
+			f.addTerms(operand, isInverted)
+		}
+	}
+}
+
+// onlyComparisonOf returns the comparison of a part that has no other, and whether the part negates it.
+func onlyComparisonOf(part node) (c comparison, isNegated, isOnly bool) {
+	for {
+		switch outer := part.(type) {
+		case comparison:
+			return outer, isNegated, true
+		case group:
+			part = outer.inner
+		case negation:
+			part = outer.operand
+			isNegated = !isNegated
+		default:
+			return comparison{}, false, false
+		}
+	}
+}
+
+// addTerm completes and adds t, if its comparison is of a key's value. isNegated says whether an odd
+// number of "not" applies to the comparison.
+func (f *Filter) addTerm(t term, c comparison, isNegated bool) {
+	path := pathElement.FindAllString(c.selector, -1)
+	if !slices.Contains(nodeMaps, path[0]) {
+		return
+	}
+	f.usesMaps = true
+
+	// Both "env" not in Meta and Meta.env is empty ask for the missing key in so many words.
+	if len(path) != 2 || c.operator == opEmpty {
+		return
+	}
+
+	t.key = Key{Map: path[0], Name: textOf(path[1])}
+	t.quoted = path[1]
+	if t.quoted == t.key.Name {
+		t.quoted = strconv.Quote(t.key.Name)
+	}
+
+	isTrueIfMissing := c.isNegated || c.operator == opMatches
+	t.selectsMissing = isTrueIfMissing != isNegated
+	t.isNegative = c.isNegated != isNegated
+	f.terms = append(f.terms, t)
+}
+
+// The maps in a node's entry in the catalog.
+const (
+	Meta            = "Meta"
+	TaggedAddresses = "TaggedAddresses"
+)
+
+var nodeMaps = []string{Meta, TaggedAddresses}
+
+// UsesMaps reports whether the expression refers to Meta or TaggedAddresses, which the node's own
+// agent writes to the catalog.
+func (f Filter) UsesMaps() bool { return f.usesMaps }
+
+// NegatedKeys returns the keys of the negative comparisons, each once.
+func (f Filter) NegatedKeys() []Key {
+	var keys []Key
+	isListed := make(map[Key]bool)
+	for _, t := range f.terms {
+		if t.isNegative && !isListed[t.key] {
+			isListed[t.key] = true
+			keys = append(keys, t.key)
+		}
+	}
+	return keys
+}
+
+// Possible returns an expression that selects a node if the filter does so when the node's undecided
+// comparisons count for it.
+func (f Filter) Possible() string {
+	return f.rewrite(func(t term) (guard, bool) {
+		return guard(t.isNegative), t.selectsMissing != t.isNegative
+	})
+}
+
+// Certain returns an expression that selects a node if the filter does so when the node's undecided
+// comparisons count against it.
+func (f Filter) Certain() string {
+	return f.rewrite(func(t term) (guard, bool) { return skipMissing, t.selectsMissing })
+}
+
+// Skipping returns, on one line, the filter as a user can write it to have the negative comparisons of
+// these keys count against the nodes that lack them.
+func (f Filter) Skipping(keys []Key) string { return f.advise(keys, skipMissing) }
+
+// Selecting is like Skipping, but has the comparisons count for those nodes.
+func (f Filter) Selecting(keys []Key) string { return f.advise(keys, selectMissing) }
+
+func (f Filter) advise(keys []Key, g guard) string {
+	isWanted := make(map[Key]bool)
+	for _, key := range keys {
+		isWanted[key] = true
+	}
+	return oneLine(f.rewrite(func(t term) (guard, bool) { return g, t.isNegative && isWanted[t.key] }))
+}
+
+// A guard is a test for a key, which decides how a term counts for the nodes that lack the key.
+type guard bool
+
+const (
+	skipMissing   guard = false
+	selectMissing guard = true
+)
+
+// rewrite returns the expression with a guard before each term for which guardOf says that it needs one.
+func (f Filter) rewrite(guardOf func(term) (g guard, isNeeded bool)) string {
 	var rewritten strings.Builder
 	copied := 0
-	for _, c := range keyTestsOf(root, false).lenient {
-		opposite := " not matches "
-		if c.isNegated {
-			opposite = " matches "
+	for _, t := range f.terms {
+		g, isNeeded := guardOf(t)
+		if !isNeeded {
+			continue
 		}
-		rewritten.WriteString(expression[copied:c.start] + "not " + c.selector + opposite + c.value)
-		copied = c.end
+
+		rewritten.WriteString(f.expression[copied:t.start])
+		rewritten.WriteString(t.guarded(f.expression[t.start:t.end], g))
+		copied = t.end
 	}
-	return rewritten.String() + expression[copied:]
+	return rewritten.String() + f.expression[copied:]
 }
 
-// A key identifies an entry of a map, such as the entry "env" of Meta.
-type key struct{ mapName, name string }
-
-// keyTests describes how a part of an expression treats missing keys.
-type keyTests struct {
-	lenient []comparison // the "matches" that count in favour of a node without their key, in order
-	absent  map[key]bool // the keys whose absence the part asks for
-}
-
-// keyTestsOf returns the keyTests of a part of an expression. isNegated says whether an odd number
-// of "not" applies to the part.
-func keyTestsOf(part node, isNegated bool) keyTests {
-	switch part := part.(type) {
-	case negation:
-		return keyTestsOf(part.operand, !isNegated)
-	case comparison:
-		return keyTestsOfComparison(part, isNegated)
-	case junction:
-		return keyTestsOfJunction(part, isNegated)
-	default:
-		panic("consulexec: unknown part of a filter")
-	}
-}
-
-func keyTestsOfComparison(c comparison, isNegated bool) keyTests {
-	path := pathOf(c.selector)
-	isInverted := c.isNegated != isNegated
-
-	switch {
-	case c.operator == opMatches && len(path) == 2 && !isNegated:
-		return keyTests{lenient: []comparison{c}}
-	case c.operator == opContains && len(path) == 1 && isInverted: // "env" not in Meta
-		k := key{mapName: path[0], name: textOf(c.value)}
-		return keyTests{absent: map[key]bool{k: true}}
-	case c.operator == opEmpty && len(path) == 2 && !isInverted: // Meta.env is empty
-		k := key{mapName: path[0], name: path[1]}
-		return keyTests{absent: map[key]bool{k: true}}
-	default:
-		return keyTests{}
-	}
-}
-
-func keyTestsOfJunction(j junction, isNegated bool) keyTests {
-	needsAll := j.isAnd != isNegated // "not (a or b)" means "not a and not b"
-
-	var operands []keyTests
-	numAsking := make(map[key]int) // how many operands ask for the absence of each key
-	for _, operand := range j.operands {
-		tests := keyTestsOf(operand, isNegated)
-		operands = append(operands, tests)
-		for k := range tests.absent {
-			numAsking[k]++
-		}
+// guarded returns the text of the term with a guard.
+func (t term) guarded(text string, g guard) string {
+	if mustBeTrue := (g == selectMissing) != t.isInverted; mustBeTrue {
+		text = t.quoted + " not in " + t.key.Map + " or " + text
+	} else {
+		text = t.quoted + " in " + t.key.Map + " and " + text
 	}
 
-	all := keyTests{absent: make(map[key]bool)}
-	for _, own := range operands {
-		maps.Copy(all.absent, own.absent)
-		for _, c := range own.lenient {
-			path := pathOf(c.selector)
-			k := key{mapName: path[0], name: path[1]}
-			doesAnotherAsk := numAsking[k] > 1 || (numAsking[k] == 1 && !own.absent[k])
-			if !needsAll || !doesAnotherAsk {
-				all.lenient = append(all.lenient, c)
-			}
-		}
+	if t.isEnclosed {
+		return text // each level of parentheses multiplies the time that Consul takes
 	}
-	return all
+	return "(" + text + ")"
 }

@@ -7,66 +7,76 @@ import (
 	"testing"
 )
 
-func TestRequireKeys(t *testing.T) {
-	tests := []struct {
-		expression string
-		want       string // empty if the expression stays as it is
-	}{
-		{expression: `Meta.a matches "x"`, want: `not Meta.a not matches "x"`},
-		{expression: `Meta.a not matches x`, want: `not Meta.a matches x`},
-		{expression: " (Meta[ `a-b` ]\n\tnot\r\nmatches  1.5)\n", want: " (not Meta[ `a-b` ] matches 1.5)\n"},
-		{expression: `TaggedAddresses.wan matches a.b`, want: `not TaggedAddresses.wan not matches a.b`},
-		{expression: `Node matches "x"`},
-		{expression: `Meta.a != "x" and x not in Meta.a and Meta is not empty`},
+func TestGuards(t *testing.T) {
+	// An empty result means that the expression stays as it is.
+	tests := []struct{ expression, possible, certain string }{
+		{expression: `Meta.a == x and x in Meta.b and Meta.c contains x`},
+		{expression: `Node != x and not (Node matches x)`},
+		{expression: `a not in Meta and not Meta.a is empty and not (Meta.a != x)`},
+		{expression: `not Meta.a not matches x`},
 
-		// Negations.
-		{expression: `not Meta.a matches x`},
-		{expression: `not (Node == a or (Meta.a not matches x))`},
-		{expression: `not not Meta.a matches x`, want: `not not not Meta.a not matches x`},
-		{expression: `not (not Meta.a matches x)`, want: `not (not not Meta.a not matches x)`},
+		// A plain "matches" needs the key.
 		{
-			expression: `not (Meta.a matches x) or Meta.b matches y and not Meta.c matches z`,
-			want:       `not (Meta.a matches x) or not Meta.b not matches y and not Meta.c matches z`,
+			expression: `Meta.a matches "x"`,
+			possible:   `("a" in Meta and Meta.a matches "x")`,
+			certain:    `("a" in Meta and Meta.a matches "x")`,
+		},
+		{
+			expression: `not not TaggedAddresses.wan matches a.b`,
+			possible:   `("wan" in TaggedAddresses and not not TaggedAddresses.wan matches a.b)`,
+			certain:    `("wan" in TaggedAddresses and not not TaggedAddresses.wan matches a.b)`,
+		},
+
+		// Negative comparisons.
+		{expression: `Meta.a!=x`, certain: `("a" in Meta and Meta.a!=x)`},
+		{expression: `x not in Meta.a or Node == b`, certain: `("a" in Meta and x not in Meta.a) or Node == b`},
+		{expression: `((Meta.a not contains x))`, certain: `("a" in Meta and (Meta.a not contains x))`},
+		{
+			expression: " ( Meta[ `a-b` ]\n\tnot\r\nmatches  1.5 )\n",
+			certain:    " ( `a-b` in Meta and Meta[ `a-b` ]\n\tnot\r\nmatches  1.5 )\n",
+		},
+		{expression: `not (Meta.a == x)`, certain: `("a" in Meta and not (Meta.a == x))`},
+		{expression: `not Meta.a matches x`, possible: `("a" not in Meta or not Meta.a matches x)`},
+		{
+			expression: `not (Node == a or Meta.a == x)`,
+			certain:    `not (Node == a or ("a" not in Meta or Meta.a == x))`,
 		},
 
 		// Keywords that are only text.
-		{expression: `Node == "Meta.a matches x"`},
-		{expression: `Meta["not ("] matches ") or"`, want: `not Meta["not ("] not matches ") or"`},
-		{expression: `Meta.not matches not`, want: `not Meta.not not matches not`},
-		{expression: `not in Meta or Meta.a matches x`, want: `not in Meta or not Meta.a not matches x`},
-		{expression: `Node == not and Meta.a matches x`, want: `Node == not and not Meta.a not matches x`},
-		{expression: "Node == `\\` or Meta.a matches x", want: "Node == `\\` or not Meta.a not matches x"},
-
-		// Tests for the key.
-		{expression: `a in Meta and Meta.a matches x`, want: `a in Meta and not Meta.a not matches x`},
-		{expression: `a not in Meta or Meta.a matches x`, want: `a not in Meta or not Meta.a not matches x`},
-		{
-			expression: `b not in Meta and Meta.a matches x`,
-			want:       `b not in Meta and not Meta.a not matches x`,
-		},
-		{expression: `("a" not in Meta or Meta.a == y) and Meta["a"] not matches x`},
-		{expression: `(Meta.a is empty or Meta.a != y) and Meta.a not matches x`},
-		{
-			expression: `not Meta.a is empty and Meta.a matches x`,
-			want:       `not Meta.a is empty and not Meta.a not matches x`,
-		},
-		{expression: `Meta.a not matches x and not Meta contains "a"`},
-		{expression: `not (a in Meta or not Meta.a matches x)`},
-		{
-			expression: `(a not in Meta and Node == b or Meta.a matches x) and Node != c`,
-			want:       `(a not in Meta and Node == b or not Meta.a not matches x) and Node != c`,
-		},
+		{expression: `Node == "Meta.a != x"`},
+		{expression: `Meta["not ("] != ") or"`, certain: `("not (" in Meta and Meta["not ("] != ") or")`},
+		{expression: `Meta.not == not`},
+		{expression: `not in Meta.a`},
+		{expression: `Node == not and Meta.a != x`, certain: `Node == not and ("a" in Meta and Meta.a != x)`},
+		{expression: "Node == `\\` or (Meta.a != x)", certain: "Node == `\\` or (\"a\" in Meta and Meta.a != x)"},
 
 		// Syntax errors.
-		{expression: `Meta.a matches`},
-		{expression: `(Meta.a matches x`},
-		{expression: `Meta.a matches x && Node == a`},
+		{expression: `Meta.a !=`},
+		{expression: `(Meta.a != x`},
+		{expression: `() or Meta.a != x`},
+		{expression: `Meta.a != x && Node == a`},
 	}
 	for _, test := range tests {
-		want := cmp.Or(test.want, test.expression)
-		if got := RequireKeys(test.expression); got != want {
-			t.Errorf("%s\n got: %s\nwant: %s", test.expression, got, want)
+		f := Parse(test.expression)
+		if got, want := f.Possible(), cmp.Or(test.possible, test.expression); got != want {
+			t.Errorf("Possible of %s\n got: %s\nwant: %s", test.expression, got, want)
 		}
+		if got, want := f.Certain(), cmp.Or(test.certain, test.expression); got != want {
+			t.Errorf("Certain of %s\n got: %s\nwant: %s", test.expression, got, want)
+		}
+	}
+}
+
+func TestAdviceIsOneLineAndGuardsOnlyTheGivenKeys(t *testing.T) {
+	f := Parse("Meta.a != \"x  y\"\n\tand Meta.b != x or Meta.a matches z\n")
+	keys := []Key{{Map: Meta, Name: "a"}}
+
+	const rest = ` Meta.a != "x  y") and Meta.b != x or Meta.a matches z`
+	if got, want := f.Skipping(keys), `("a" in Meta and`+rest; got != want {
+		t.Errorf("Skipping returns %s, want %s", got, want)
+	}
+	if got, want := f.Selecting(keys), `("a" not in Meta or`+rest; got != want {
+		t.Errorf("Selecting returns %s, want %s", got, want)
 	}
 }
 

@@ -6,33 +6,45 @@ import (
 	"strings"
 )
 
-// A node is a part of an expression: a junction, a negation or a comparison.
-type node any
+// A node is a part of an expression: a junction, a group, a negation or a comparison.
+type node interface{ place() span }
 
-// A junction is a series of operands that are joined by "and", or by "or".
+// A span is the offsets of a node in the expression.
+type span struct{ start, end int }
+
+func (s span) place() span { return s }
+
+// A junction is two or more operands that are joined by "and", or by "or".
 type junction struct {
-	isAnd    bool
+	span
 	operands []node
 }
 
+// A group is a pair of parentheses.
+type group struct {
+	span
+	inner node
+}
+
 // A negation is "not", followed by its operand.
-type negation struct{ operand node }
+type negation struct {
+	span
+	operand node
+}
 
 // A comparison is a single test, such as Meta.env not matches "^prod".
 type comparison struct {
-	start, end int // the offsets of the comparison in the expression
-
+	span
 	selector  string // as written, such as Meta.env or Meta["env"]
 	operator  operator
-	isNegated bool   // the operator contains "not", as in "not matches" and "not in"
-	value     string // as written; empty for "is empty"
+	isNegated bool // the operator is "!=" or contains "not", as in "not matches" and "not in"
 }
 
 // An operator is the test that a comparison performs.
 type operator int
 
 const (
-	opOther operator = iota // "==" or "!="
+	opEquals operator = iota
 	opEmpty
 	opContains // "in" is the same, with the sides swapped
 	opMatches
@@ -49,6 +61,7 @@ const (
 
 var (
 	stringLiteral = regexp.MustCompile(stringSyntax)
+	stringOrSpace = regexp.MustCompile(stringSyntax + `|\s+`)
 	pathElement   = regexp.MustCompile(nameSyntax + `|` + stringSyntax)
 
 	selectorToken = regexp.MustCompile(`^` + selectorSyntax)
@@ -71,7 +84,7 @@ type form struct {
 }
 
 var forms = []form{
-	{token: regexp.MustCompile(`^\s*[=!]=\s*`)},
+	{token: regexp.MustCompile(`^\s*[=!]=\s*`), operator: opEquals},
 	{token: regexp.MustCompile(`^\s+(not\s+)?contains\s+`), operator: opContains},
 	{token: regexp.MustCompile(`^\s+(not\s+)?matches\s+`), operator: opMatches},
 	{token: regexp.MustCompile(`^\s+is\s+(not\s+)?empty`), operator: opEmpty},
@@ -109,25 +122,34 @@ func (p *parser) conditions() node   { return p.junction(andToken, p.condition) 
 
 // junction parses one or more operands with a separator between them.
 func (p *parser) junction(separator *regexp.Regexp, parseOperand func() node) node {
-	j := junction{isAnd: separator == andToken}
+	start := p.offset
+	var operands []node
 	for {
 		operand := parseOperand()
 		if operand == nil {
 			return nil
 		}
 
-		j.operands = append(j.operands, operand)
+		operands = append(operands, operand)
 		if p.take(separator) == "" {
-			return j
+			break
 		}
 	}
+
+	if len(operands) == 1 {
+		return operands[0]
+	}
+	return junction{span: p.since(start), operands: operands}
 }
+
+// since returns the span of what was parsed since start.
+func (p *parser) since(start int) span { return span{start: start, end: p.offset} }
 
 func (p *parser) condition() node {
 	start := p.offset
 	if p.take(notToken) != "" {
 		if operand := p.condition(); operand != nil {
-			return negation{operand: operand}
+			return negation{span: p.since(start), operand: operand}
 		}
 		p.offset = start // the word may be a value, as in: not in Meta
 	}
@@ -136,22 +158,22 @@ func (p *parser) condition() node {
 		return p.comparison()
 	}
 	inner := p.alternatives()
-	if p.take(closeToken) == "" {
+	if inner == nil || p.take(closeToken) == "" {
 		return nil
 	}
-	return inner
+	return group{span: p.since(start), inner: inner}
 }
 
 func (p *parser) comparison() node {
 	start := p.offset
 	for _, f := range forms {
 		p.offset = start
-		c := comparison{start: start, operator: f.operator}
+		c := comparison{operator: f.operator}
 
-		var operatorText string
+		var operatorText, value string
 		switch {
 		case f.isValueFirst:
-			c.value = p.take(valueToken)
+			value = p.take(valueToken)
 			operatorText = p.take(f.token)
 			c.selector = p.take(selectorToken)
 		case f.operator == opEmpty:
@@ -160,25 +182,26 @@ func (p *parser) comparison() node {
 		default:
 			c.selector = p.take(selectorToken)
 			operatorText = p.take(f.token)
-			c.value = p.take(valueToken)
+			value = p.take(valueToken)
 		}
 
-		if c.selector != "" && operatorText != "" && (c.value != "" || f.operator == opEmpty) {
-			c.isNegated = strings.Contains(operatorText, "not")
-			c.end = p.offset
+		if c.selector != "" && operatorText != "" && (value != "" || f.operator == opEmpty) {
+			c.isNegated = strings.Contains(operatorText, "not") || strings.Contains(operatorText, "!")
+			c.span = p.since(start)
 			return c
 		}
 	}
 	return nil
 }
 
-// pathOf splits a selector into its names and keys. For example, Meta["a-b"] yields Meta and a-b.
-func pathOf(selector string) []string {
-	path := pathElement.FindAllString(selector, -1)
-	for i, element := range path {
-		path[i] = textOf(element)
-	}
-	return path
+// oneLine replaces each run of white space outside the strings of an expression with one space.
+func oneLine(expression string) string {
+	return stringOrSpace.ReplaceAllStringFunc(strings.TrimSpace(expression), func(match string) string {
+		if strings.TrimSpace(match) == "" {
+			return " "
+		}
+		return match
+	})
 }
 
 // textOf returns the text that a name, a number or a string stands for.

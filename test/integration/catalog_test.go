@@ -1,6 +1,7 @@
 package integration
 
 import (
+	"slices"
 	"testing"
 
 	"github.com/hashicorp/consul/api"
@@ -58,7 +59,26 @@ func TestNoLiveNodeIsMissedWhileTheListsOfTheCatalogDisagree(t *testing.T) {
 	})
 }
 
-// respellEntry changes the case of the name in a node's entry, but not in its checks.
+// The test removes a node's metadata from the catalog, as the leader does when the node's agent rejoins. The
+// agent repairs that within a minute, and the filter then leaves the node out all the same.
+func TestFilterSelectsNoNodeWhoseMetadataTheCatalogLacks(t *testing.T) {
+	needsConsul(t)
+	nodes := devcluster.Nodes(1, 1)
+	nodes[0].Config = `node_meta { env = "dev" }`
+	nodes[1].Config = `node_meta { env = "prod" }`
+	client := startCluster(t, devcluster.Config{Nodes: nodes}).Client("server-1")
+	respellEntry(t, client.Catalog(), "client-1")
+
+	names, err := targetsOfFilter(t, client, `Meta.env != "prod"`)
+
+	checkErrorText(t, err, "")
+	if !slices.Equal(names, []string{"server-1"}) {
+		t.Errorf("the filter selects %q, want only server-1", names)
+	}
+}
+
+// respellEntry replaces a node's entry with one that has this spelling of its name, and no metadata. The
+// node's checks keep their spelling.
 func respellEntry(t *testing.T, catalog *api.Catalog, name string) {
 	t.Helper()
 

@@ -16,6 +16,7 @@ import (
 	"github.com/hashicorp/consul/api"
 
 	"github.com/consulexec/consulexec"
+	"github.com/consulexec/consulexec/internal/testsupport/testutil"
 )
 
 // A selectionCase is a run of a command that succeeds.
@@ -293,11 +294,11 @@ func conformFilterExpressions(t *testing.T, client *api.Client) {
 		{name: "not", filter: `not (Node == "db-1" or Node == "off-1")`, want: "web-1 web-2"},
 
 		{name: "unquoted value", filter: `Meta.rack == b`, want: "web-2"},
-		{name: "a missing key is not equal", filter: `Meta.rack != "b"`, want: "db-1 off-1 web-1"},
+		{name: "key and not equal", filter: `rack in Meta and Meta.rack != "b"`, want: "web-1"},
 		{name: "key in map", filter: `"rack" in Meta`, want: "web-1 web-2"},
 		{name: "key not in map", filter: `rack not in Meta`, want: "db-1 off-1"},
 		{name: "text in value", filter: `a in Meta.rack`, want: "web-1"},
-		{name: "text not in value", filter: `a not in Meta.rack`, want: "db-1 off-1 web-2"},
+		{name: "text not in value", filter: `rack in Meta and a not in Meta.rack`, want: "web-2"},
 		{name: "key in brackets", filter: `Meta["zone-id"] == "z1"`, want: "web-1"},
 		{name: "each node has metadata", filter: `Meta is not empty`, want: all},
 		{name: "no node lacks metadata", filter: `Meta is empty`, want: ""},
@@ -322,48 +323,59 @@ func conformFilterExpressions(t *testing.T, client *api.Client) {
 	}
 }
 
-// conformMatchesOnMissingKeys checks that "matches" selects no node merely because the node lacks the key,
-// although Consul does. The nodes are those of conformFilterExpressions.
-func conformMatchesOnMissingKeys(t *testing.T, client *api.Client) {
-	const all = "db-1 off-1 web-1 web-2"
+// conformMissingKeys checks that a positive comparison selects no node that lacks its key, and that a
+// negative one is refused with advice that works. The nodes are those of conformFilterExpressions.
+func conformMissingKeys(t *testing.T, client *api.Client) {
+	const (
+		all     = "db-1 off-1 web-1 web-2"
+		notWeb1 = "db-1 off-1 web-2"
+		notWeb2 = "db-1 off-1 web-1"
+	)
 	tests := []struct {
 		filter       string
 		wantOfConsul string
-		want         string
+		want         string // of the filter, or of the advice that leaves nodes out
+		wantIncluded string // of the advice that includes nodes; empty unless the filter is refused
 	}{
-		{filter: `Meta.rack matches "^b"`, wantOfConsul: "db-1 off-1 web-2", want: "web-2"},
-		{filter: `Meta.rack not matches "^b"`, wantOfConsul: "db-1 off-1 web-1", want: "web-1"},
+		{filter: `Meta.rack matches "^b"`, wantOfConsul: notWeb1, want: "web-2"},
 		{filter: "Meta[ `zone-id` ]\tmatches\nz", wantOfConsul: all, want: "web-1"},
 		{filter: `Meta.rakc matches "^b"`, wantOfConsul: all},
 		{filter: `TaggedAddresses.vpn matches "^10"`, wantOfConsul: all},
 		{filter: `Meta.rack matches "x or not" or Node == "db-1"`, wantOfConsul: "db-1 off-1", want: "db-1"},
-
-		{filter: `not (Meta.rakc matches "^b")`},
-		{filter: `not Meta.rack matches "^b"`, wantOfConsul: "web-1", want: "web-1"},
 		{filter: `not (Meta.rack not matches "^b")`, wantOfConsul: "web-2", want: "web-2"},
-		{filter: `not not Meta.rack matches b`, wantOfConsul: "db-1 off-1 web-2", want: "web-2"},
-		{
-			filter:       `not (Node == x or not Meta.rack matches b)`,
-			wantOfConsul: "db-1 off-1 web-2",
-			want:         "web-2",
-		},
-		{filter: `((((((Meta.rack matches b))))))`, wantOfConsul: "db-1 off-1 web-2", want: "web-2"},
+		{filter: `not not Meta.rack matches b`, wantOfConsul: notWeb1, want: "web-2"},
+		{filter: `not (Node == x or not Meta.rack matches b)`, wantOfConsul: notWeb1, want: "web-2"},
+		{filter: `((((((Meta.rack matches b))))))`, wantOfConsul: notWeb1, want: "web-2"},
 
+		{filter: `rack not in Meta or Meta.rack matches b`, wantOfConsul: notWeb1, want: notWeb1},
+		{filter: `not (rack in Meta and Meta.rack matches b)`, wantOfConsul: notWeb2, want: notWeb2},
+		{filter: `Node matches web and Meta.rack != b`, wantOfConsul: "web-1", want: "web-1"},
+
+		{filter: `Meta.rack != b`, wantOfConsul: notWeb2, want: "web-1", wantIncluded: notWeb2},
+		{filter: `Meta.rakc != b`, wantOfConsul: all, wantIncluded: all},
+		{filter: `Meta.rack not matches b`, wantOfConsul: notWeb2, want: "web-1", wantIncluded: notWeb2},
+		{filter: `b not in Meta.rack`, wantOfConsul: notWeb2, want: "web-1", wantIncluded: notWeb2},
+		{filter: `Meta.rack not contains b`, wantOfConsul: notWeb2, want: "web-1", wantIncluded: notWeb2},
+		{filter: `not (Meta.rack == b)`, wantOfConsul: notWeb2, want: "web-1", wantIncluded: notWeb2},
+		{filter: `not Meta.rack matches b`, wantOfConsul: "web-1", want: "web-1", wantIncluded: notWeb2},
+		{filter: `TaggedAddresses.vpn != ""`, wantOfConsul: all, wantIncluded: all},
 		{
-			filter:       `rack not in Meta or Meta.rack matches b`,
-			wantOfConsul: "db-1 off-1 web-2",
-			want:         "db-1 off-1 web-2",
+			filter:       `not (Node == "off-1" or Meta.rack == b)`,
+			wantOfConsul: "db-1 web-1",
+			want:         "web-1",
+			wantIncluded: "db-1 web-1",
 		},
-		{
-			filter:       `not (rack in Meta and Meta.rack matches b)`,
-			wantOfConsul: "db-1 off-1 web-1",
-			want:         "db-1 off-1 web-1",
-		},
-		{
-			filter:       `(rack not in Meta or Meta.rack == a) and Meta.rack not matches b`,
-			wantOfConsul: "db-1 off-1 web-1",
-			want:         "db-1 off-1 web-1",
-		},
+		{filter: `Meta["zone-id"] != z and Node == "db-1"`, wantOfConsul: "db-1", wantIncluded: "db-1"},
+	}
+
+	check := func(filter, want string) {
+		names, err := targetsOfFilter(t, client, filter)
+		if err != nil && !errors.Is(err, consulexec.ErrNoTargets) {
+			t.Errorf("%s fails with %q, want it to be accepted", filter, err)
+		}
+		if got := strings.Join(names, " "); got != want {
+			t.Errorf("%s selects %q, want %q", filter, got, want)
+		}
 	}
 	for _, test := range tests {
 		listed, _, err := client.Catalog().Nodes(&api.QueryOptions{Filter: test.filter})
@@ -376,13 +388,14 @@ func conformMatchesOnMissingKeys(t *testing.T, client *api.Client) {
 			t.Errorf("%s lists %q in Consul, want %q", test.filter, got, test.wantOfConsul)
 		}
 
-		names, err := targetsOfFilter(t, client, test.filter)
-		if err != nil && !errors.Is(err, consulexec.ErrNoTargets) {
-			t.Errorf("%s fails with %q, want it to be accepted", test.filter, err)
+		if test.wantIncluded == "" {
+			check(test.filter, test.want)
+			continue
 		}
-		if got := strings.Join(names, " "); got != test.want {
-			t.Errorf("%s selects %q, want %q", test.filter, got, test.want)
-		}
+		_, err = targetsOfFilter(t, client, test.filter)
+		skipping, selecting := testutil.AdvisedFilters(t, err)
+		check(skipping, test.want)
+		check(selecting, test.wantIncluded)
 	}
 }
 

@@ -32,6 +32,8 @@ func releasedSelections() []releasedRecord {
 	mixedFleet := withAgents(webFleet(3), exectest.WithService("cache"), 1, 3)
 
 	return []releasedRecord{
+		interruptedWithFilter("interrupted-with-not-matches", `Meta.tier not matches "^back"`),
+		interruptedWithFilter("interrupted-with-matches", `Meta.tier matches "^front"`),
 		interruptedWithFilter("interrupted-with-not-equal", `Meta.tier != "back"`),
 		{
 			// The record names no service, so the one that has failed on n01 does not count.

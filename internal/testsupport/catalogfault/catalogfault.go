@@ -41,6 +41,25 @@ func MarkedExternal(key, value string) exectest.Fault {
 	return replace(fmt.Sprintf("%q:%q", key, value), `"external-node":"true"`)
 }
 
+// SyncedKey is the key of the metadata that marks a node as synced for [Unsynced].
+const SyncedKey = "has-synced"
+
+// Unsynced makes the nodes without [SyncedKey] look like agents that have just joined, whose metadata
+// the catalog lacks. It does so by using that key in place of Consul's own, consul-network-segment.
+func Unsynced() exectest.Fault {
+	const segmentKey = "consul-network-segment"
+	swap := strings.NewReplacer(segmentKey, SyncedKey, SyncedKey, segmentKey).Replace
+
+	fault := rewrite(func(body []byte) []byte { return []byte(swap(string(body))) })
+	swapAnswer := fault.Do
+	fault.Do = func(w http.ResponseWriter, r *http.Request, next http.Handler) {
+		r = r.Clone(r.Context())
+		r.URL.RawQuery = swap(r.URL.RawQuery)
+		swapAnswer(w, r, next)
+	}
+	return fault
+}
+
 // NoAgentCheck removes the serfHealth check of the named nodes from every list in a response. That
 // check shows whether a node's agent is alive.
 func NoAgentCheck(names ...string) exectest.Fault {

@@ -6,6 +6,7 @@ import (
 
 	"github.com/consulexec/consulexec/cmd/consul-exec/internal/fixture"
 	"github.com/consulexec/consulexec/exectest"
+	"github.com/consulexec/consulexec/internal/testsupport/catalogfault"
 )
 
 func TestListPrintsTheSelectedNodes(t *testing.T) {
@@ -18,6 +19,13 @@ func TestListPrintsTheSelectedNodes(t *testing.T) {
 		{name: "tag", flags: "-list -service=web -tag=blue", stdout: "web-1\n"},
 		{name: "service name", flags: "-list -service-name=web", stdout: bothWebs},
 		{name: "filter", flags: "-list -filter=Meta.rack==b", stdout: "web-1\n"},
+		{
+			name:   "a filter that is undecided",
+			flags:  "-list -service-name=web -filter=Meta.rakc!=b",
+			status: 1,
+			stderr: `… lacks the key "rakc" (web-1, web-2)… -filter='("rakc" in Meta and Meta.rakc!=b)' … ` +
+				`-filter='("rakc" not in Meta or Meta.rakc!=b)' …` + "\n",
+		},
 		{
 			name:   "down nodes",
 			flags:  "-list -node=web-1|down",
@@ -64,6 +72,19 @@ func TestListPrintsTheSelectedNodes(t *testing.T) {
 		if n := p.cluster.Executions("web-1"); n > 0 {
 			t.Errorf("web-1 ran %d commands, want none", n)
 		}
+	})
+}
+
+func TestListWarnsOfANodeThatHasNotSyncedItsMetadata(t *testing.T) {
+	withFleet(t, func(t *testing.T, p program) {
+		p.cluster.Fault(catalogfault.Unsynced())
+		p.cluster.SetMeta("web-1", map[string]string{catalogfault.SyncedKey: "", "rack": "a"})
+
+		p.check(t, call{
+			flags:  "-list -service-name=web -filter=Meta.rack!=b",
+			stdout: "web-1\n",
+			stderr: "warning: the filter leaves out web-2, …\n",
+		})
 	})
 }
 

@@ -1,0 +1,145 @@
+package catalog
+
+import (
+	"context"
+	"slices"
+
+	"github.com/consulexec/consulexec/internal/checks"
+	"github.com/consulexec/consulexec/internal/filter"
+)
+
+// This file applies Selection.Expression. Consul evaluates the expression, but its answer is arbitrary
+// for two kinds of agent: one that lacks a key (see package filter), and one that has not synced yet.
+// When an agent joins, the leader registers its node without metadata or tagged addresses. The agent
+// adds those up to a few seconds later.
+
+// segmentKey is in the metadata of every agent that has synced.
+const segmentKey = "consul-network-segment"
+
+// A Doubt says why an expression has no answer for an agent.
+type Doubt struct {
+	// MissingKeys lists the keys that the node lacks, and that the expression compares negatively. It
+	// is nil if the reason is that the agent has not synced yet.
+	MissingKeys []filter.Key
+}
+
+// IsUnsynced reports whether the reason is that the agent has not synced yet.
+func (d Doubt) IsUnsynced() bool { return d.MissingKeys == nil }
+
+// filterAnswers contains the nodes that Consul selects with each form of an expression.
+type filterAnswers struct {
+	asWritten Entries
+	possible  Entries // see [filter.Filter.Possible]
+	certain   Entries // see [filter.Filter.Certain]
+
+	negatedKeys []filter.Key
+
+	// unsynced contains the nodes without segmentKey. It is nil if the expression does not depend on
+	// what agents sync, or if no agent has the key.
+	unsynced Entries
+}
+
+// filterByExpression applies Selection.Expression. It keeps the agents for which the expression has no
+// answer, and adds them to s.doubts.
+func (s *selector) filterByExpression(ctx context.Context, names []string) ([]string, error) {
+	answers, err := s.lister.evaluate(ctx, s.want.Expression, s.agents)
+	if err != nil {
+		return nil, err
+	}
+	s.narrowListed(answers.possible)
+
+	s.doubts = make(map[string]Doubt)
+	return s.filter(names, func(name string) bool {
+		if s.want.waiverOf(name).Expression {
+			return true
+		}
+
+		matches, doubt := answers.judge(name, s.want.keeps)
+		if doubt != nil {
+			s.doubts[name] = *doubt
+		}
+		return matches || doubt != nil
+	}), nil
+}
+
+func (s Selection) keeps(name string) bool { return s.Keeps != nil && s.Keeps(name) }
+
+// evaluate asks Consul for the nodes that match each form of an expression.
+func (l lister) evaluate(ctx context.Context, expression string, agents Agents) (filterAnswers, error) {
+	parsed := filter.Parse(expression)
+	answers := filterAnswers{negatedKeys: parsed.NegatedKeys()}
+
+	// Ask this first. An agent that syncs between two requests then counts as unsynced, although the
+	// later answers were right. In the opposite order, it would count as synced, and they would be wrong.
+	if parsed.UsesMaps() {
+		lacking, err := l.nodes(ctx, listNodes, "", `"`+segmentKey+`" not in Meta`)
+		if err != nil {
+			return filterAnswers{}, err
+		}
+		for name := range agents {
+			if !lacking.Has(name) {
+				answers.unsynced = lacking
+				break
+			}
+		}
+	}
+
+	// The forms are often the same. The user's own goes first, so that an error refers to its text.
+	forms := []string{expression, parsed.Possible(), parsed.Certain()}
+	selected := make(map[string]Entries)
+	for _, form := range slices.Compact(slices.Clone(forms)) {
+		entries, err := l.nodes(ctx, listNodes, "", form)
+		if err != nil {
+			return filterAnswers{}, err
+		}
+		selected[form] = entries
+	}
+
+	answers.asWritten = selected[forms[0]]
+	answers.possible = selected[forms[1]]
+	answers.certain = selected[forms[2]]
+	return answers, nil
+}
+
+// judge reports whether the named agent matches, or why there is no answer. keeps is Selection.keeps.
+func (a filterAnswers) judge(name string, keeps func(string) bool) (matches bool, doubt *Doubt) {
+	isUnsynced := a.isUnsynced(name)
+	if !isUnsynced && a.possible.Has(name) && a.certain.Has(name) {
+		return true, nil
+	}
+
+	if a.asWritten.Has(name) && keeps(name) {
+		return true, nil
+	}
+	if isUnsynced && (a.asWritten.Has(name) || keeps(name)) {
+		return false, &Doubt{}
+	}
+
+	// If no key is missing, the node has changed between two requests.
+	node, isPossible := a.possible[checks.KeyOf(name)]
+	missing := slices.DeleteFunc(slices.Clone(a.negatedKeys), node.has)
+	if isUnsynced || !isPossible || len(missing) == 0 {
+		return false, nil
+	}
+	return false, &Doubt{MissingKeys: missing}
+}
+
+// isUnsynced reports whether the named agent lacked segmentKey in any of the answers.
+func (a filterAnswers) isUnsynced(name string) bool {
+	lacksKey := func(list Entries) bool {
+		node, isListed := list[checks.KeyOf(name)]
+		return isListed && !node.has(filter.Key{Map: filter.Meta, Name: segmentKey})
+	}
+	lists := []Entries{a.unsynced, a.asWritten, a.possible, a.certain}
+	return a.unsynced != nil && slices.ContainsFunc(lists, lacksKey)
+}
+
+// has reports whether an entry in the list of nodes has a key.
+func (e entry) has(key filter.Key) bool {
+	values := e.addresses
+	if key.Map == filter.Meta {
+		values = e.meta
+	}
+	_, exists := values[key.Name]
+	return exists
+}

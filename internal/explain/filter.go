@@ -1,0 +1,28 @@
+package explain
+
+import (
+	"fmt"
+	"strconv"
+	"strings"
+
+	"github.com/consulexec/consulexec/internal/filter"
+	"github.com/consulexec/consulexec/internal/optionname"
+)
+
+// MissingKeys explains why a run is refused. The filter compares the keys negatively, and each of the
+// named nodes lacks at least one of them.
+func MissingKeys(style optionname.Style, f filter.Filter, keys []filter.Key, names []string) string {
+	quoted := listed(keys, func(key filter.Key) string { return strconv.Quote(key.Name) })
+	const format = "nothing ran, because the filter does not say whether to select a node that lacks " +
+		"the key %s (%s): unless the key is mistyped, write %s to leave such nodes out, or %s to include them"
+	return Printable(fmt.Sprintf(format, strings.Join(quoted, " or "), JoinNames(names),
+		style.Whole("WithFilter", f.Skipping(keys)), style.Whole("WithFilter", f.Selecting(keys))))
+}
+
+// Unsynced returns a warning about nodes that a filter would have selected while the catalog lacked
+// their metadata.
+func Unsynced(names []string) string {
+	const format = "the filter leaves out %s, whose metadata is not in the catalog yet: " +
+		"an agent syncs it a few seconds after it starts"
+	return Printable(fmt.Sprintf(format, JoinNames(names)))
+}

@@ -1,0 +1,407 @@
+package scenarios
+
+import (
+	"fmt"
+	"math/rand/v2"
+	"strings"
+	"testing"
+
+	"github.com/consulexec/consulexec"
+	"github.com/consulexec/consulexec/exectest"
+	"github.com/consulexec/consulexec/internal/testsupport/catalogfault"
+	"github.com/consulexec/consulexec/internal/testsupport/testutil"
+)
+
+// This file is about nodes for which WithFilter has no answer, because they lack a key or have not synced
+// their metadata. The conformance tests in test/integration cover the operators.
+
+var notInProduction = consulexec.WithFilter(`Meta.env != "prod"`)
+
+const (
+	refusedForEnv = `lacks the key "env"`
+	downForEnv    = `lacks the filter's key "env"`
+	notSyncedYet  = "whose metadata is not in the catalog yet"
+)
+
+// Besides a value, the key "env" of a node can be one of these.
+const (
+	noEnv    = "(none)"
+	unsynced = "(unsynced)"
+)
+
+// withEnvs gives n01, n02 and so on these values of the key "env".
+func withEnvs(envs ...string) func(*cluster) {
+	return func(c *cluster) {
+		c.endFaults()
+		c.removeFaults = append(c.removeFaults, c.Fault(catalogfault.Unsynced()))
+
+		for i, env := range envs {
+			meta := map[string]string{catalogfault.SyncedKey: "", "env": env}
+			switch env {
+			case noEnv:
+				delete(meta, "env")
+			case unsynced:
+				clear(meta)
+			}
+			c.SetMeta(fmt.Sprintf("n%02d", i+1), meta)
+		}
+	}
+}
+
+func TestNegativeFilterIsRefusedForANodeThatLacksItsKey(t *testing.T) {
+	refused := func(name string, nodes []nodeSpec, more ...consulexec.Option) scenario {
+		return scenario{
+			name:    name,
+			nodes:   nodes,
+			before:  withEnvs("dev", noEnv),
+			options: append(options{onFleet, notInProduction}, more...),
+			wantErr: refusedForEnv + " (n02)",
+		}
+	}
+	accepted := func(name string, nodes []nodeSpec, more ...consulexec.Option) scenario {
+		s := refused(name, nodes, more...)
+		s.wantErr = ""
+		s.wantStates = "n01: exit 0"
+		return s
+	}
+	secondIsDown := withAgents(webFleet(2), down, 2)
+	secondLacksWeb := withAgents(uniformFleet(2, succeeds), hasWeb, 1)
+	web := consulexec.WithService("web")
+
+	runScenarios(t, []scenario{
+		refused("a plain run", webFleet(2)),
+		refused("with an ID", webFleet(2), withID),
+		refused("with a gate", webFleet(2), approvingGate),
+		refused("although one node would be enough", webFleet(2), consulexec.WithMaxNodes(1)),
+		refused("although nodes that are down may be left out", webFleet(2), consulexec.WithoutDown()),
+		refused("the node is down", secondIsDown),
+		refused("the node is named, and lacks the service", secondLacksWeb, web, consulexec.WithNodes("n01", "n02")),
+
+		accepted("the node is excluded", webFleet(2), consulexec.WithoutNodes("n02")),
+		accepted("the node is not named", webFleet(2), consulexec.WithNodes("n01")),
+		accepted("the node lacks the service", secondLacksWeb, web),
+		accepted("the node lacks the instance", secondLacksWeb, consulexec.WithServiceIDRegexp("web")),
+		accepted("the node is left out as down", secondIsDown, consulexec.WithoutDown()),
+		accepted("a deploy leaves it out as down", secondIsDown, consulexec.WithoutDown(), withID, inOneGroup),
+	})
+}
+
+func TestDryRunAndTargetsRefuseAFilterWithTheWholeAdvice(t *testing.T) {
+	t.Parallel()
+	withCluster(t, uniformFleet(2, succeeds), func(t *testing.T, c *cluster) {
+		withEnvs("dev", noEnv)(c)
+		rest := ` and Node != "` + strings.Repeat("x", 1000) + `"`
+		e := newExec(t, c.client(), onFleet, consulexec.WithFilter(`Meta.env != "prod"`+rest))
+
+		_, planErr := e.Plan(t.Context())
+		_, _, targetsErr := e.Targets(t.Context())
+
+		for _, err := range []error{planErr, targetsErr} {
+			skipping, selecting := testutil.AdvisedFilters(t, err)
+			checkText(t, "the first advice", skipping, `("env" in Meta and Meta.env != "prod")`+rest)
+			checkText(t, "the second advice", selecting, `("env" not in Meta or Meta.env != "prod")`+rest)
+		}
+	})
+}
+
+func TestFilterOnMetadataSelectsNoAgentThatHasNotSynced(t *testing.T) {
+	tests := []struct {
+		filter      string
+		wantStates  string
+		wantWarning bool
+	}{
+		{filter: `Meta.env != prod`, wantStates: "n01: exit 0", wantWarning: true},
+		{filter: `env not in Meta or Meta.env != prod`, wantStates: "n01: exit 0", wantWarning: true},
+		{filter: `Meta.env matches dev`, wantStates: "n01: exit 0", wantWarning: true},
+		{filter: `Meta.env == dev`, wantStates: "n01: exit 0"},
+		{filter: `Node != x`, wantStates: "n01: exit 0, n02: exit 0"},
+	}
+	for _, test := range tests {
+		t.Run(test.filter, func(t *testing.T) {
+			withCluster(t, uniformFleet(2, succeeds), func(t *testing.T, c *cluster) {
+				withEnvs("dev", unsynced)(c)
+				var warnings string
+				onWarning := consulexec.OnEvent(func(event consulexec.Event) {
+					if event.Type == consulexec.EventWarning {
+						warnings += event.Err.Error()
+					}
+				})
+
+				result, err := c.run(onFleet, consulexec.WithFilter(test.filter), onWarning)
+
+				checkNoError(t, err)
+				checkStates(t, result, test.wantStates)
+				checkFlag(t, "whether a warning names n02", strings.Contains(warnings, "n02"), test.wantWarning)
+			})
+		})
+	}
+
+	runScenarios(t, []scenario{
+		{
+			name:      "the error names the only match",
+			nodes:     uniformFleet(2, succeeds),
+			before:    withEnvs("prod", unsynced),
+			options:   options{onFleet, notInProduction},
+			wantErr:   "n02, " + notSyncedYet,
+			wantErrIs: []error{consulexec.ErrNoTargets},
+		},
+		{
+			name:    "no agent has Consul's own key",
+			nodes:   uniformFleet(2, succeeds),
+			before:  withEnvs(unsynced, unsynced),
+			options: options{onFleet, notInProduction},
+			wantErr: refusedForEnv,
+		},
+	})
+}
+
+func TestRunThatIsUnderWayFinishesDespiteItsFilter(t *testing.T) {
+	// After this call, the run has started n01, awaits n02, and has not selected n03.
+	begin := sequenceCall{
+		before:        func(c *cluster) { withEnvs("dev", "dev", "prod")(c); c.KillAgent("n02") },
+		wantStarted:   "n01",
+		wantErr:       "n02",
+		wantRetryable: true,
+	}
+	restarted := func(envs ...string) func(*cluster) {
+		return func(c *cluster) { withEnvs(envs...)(c); c.StartAgent("n02") }
+	}
+	thirdIsUndecided := sequenceCall{
+		before:        restarted("dev", "dev", noEnv),
+		wantStarted:   "n01 n02",
+		wantStates:    "n01: exit 0, n02: exit 0, n03: down",
+		wantErr:       downForEnv,
+		wantRetryable: true,
+	}
+	again := func(before func(*cluster)) sequenceCall {
+		call := thirdIsUndecided
+		call.before = before
+		call.wantReplayed = true
+		return call
+	}
+	succeeded := sequenceCall{wantStarted: "n01 n02", wantStates: "n01: exit 0, n02: exit 0"}
+	after := func(before func(*cluster), call sequenceCall) sequenceCall {
+		call.before = before
+		return call
+	}
+	replayed := succeeded
+	replayed.wantReplayed = true
+	excluding := replayed
+	excluding.options = options{notInProduction, consulexec.WithoutNodes("n03")}
+
+	sequences := []sequence{
+		{
+			name:  "its own nodes have lost the key",
+			calls: []sequenceCall{begin, after(restarted(noEnv, noEnv), succeeded)},
+		},
+		{
+			name:  "its own nodes have not synced",
+			calls: []sequenceCall{begin, after(restarted(unsynced, unsynced), succeeded)},
+		},
+		{
+			name:    "it keeps waiting for a node that Consul cannot select before it has synced",
+			options: options{consulexec.WithFilter("Meta.env == dev")},
+			calls: []sequenceCall{
+				begin,
+				{
+					before:        restarted("dev", unsynced),
+					wantStarted:   "n01",
+					wantErr:       "n02 (has not synced its metadata yet",
+					wantRetryable: true,
+					wantReplayed:  true,
+				},
+				after(withEnvs("dev", "dev"), succeeded),
+			},
+		},
+		{
+			name: "reporting a new node as down does not make it one of its own",
+			calls: []sequenceCall{
+				begin, thirdIsUndecided, again(nil), again(killingAgent("n03")), again(startingAgent("n03")),
+				after(leavingCatalog("n03"), replayed), again(startingAgent("n03")),
+			},
+		},
+		{
+			name: "the new node gets a key that selects it",
+			calls: []sequenceCall{
+				begin, thirdIsUndecided, {before: withEnvs("dev", "dev", "dev"), wantStarted: "n01 n02 n03"},
+			},
+		},
+		{
+			name:  "the new node gets a key that does not select it",
+			calls: []sequenceCall{begin, thirdIsUndecided, after(withEnvs("dev", "dev", "prod"), replayed)},
+		},
+		{name: "the new node is excluded", calls: []sequenceCall{begin, thirdIsUndecided, excluding}},
+		{
+			name: "a node that it has dropped is new",
+			calls: []sequenceCall{
+				begin,
+				{before: restarted("dev", "prod"), wantStarted: "n01", wantReplayed: true},
+				{
+					before:        withEnvs("dev", noEnv),
+					wantStarted:   "n01",
+					wantErr:       downForEnv,
+					wantRetryable: true,
+					wantReplayed:  true,
+				},
+			},
+		},
+	}
+	for i := range sequences {
+		sequences[i].nodes = uniformFleet(3, succeeds)
+		if sequences[i].options == nil {
+			sequences[i].options = options{notInProduction}
+		}
+	}
+	runSequences(t, sequences)
+}
+
+func TestUndecidedNodeIsIneligibleInTheResultAndInTargets(t *testing.T) {
+	t.Parallel()
+	withCluster(t, uniformFleet(2, succeeds), func(t *testing.T, c *cluster) {
+		withEnvs("dev", "prod")(c)
+		c.rollOut(notInProduction)
+		withEnvs(noEnv, noEnv)(c)
+
+		e := newExec(t, withRunToken(c.client(), withID, onFleet, notInProduction)...)
+		alive, down, err := e.Targets(t.Context())
+		result := c.rollOut(notInProduction)
+
+		checkNoError(t, err)
+		checkText(t, "the targets", fmt.Sprint(alive, len(down)), "[n01] 1")
+		checkErrorIs(t, result.Nodes[1].Err, consulexec.ErrIneligible)
+		c.checkStatus("incomplete; n01: exit 0, n02: down")
+	})
+}
+
+func TestRollbackIsNotRefusedForItsFilter(t *testing.T) {
+	tests := []struct{ filter, wantStates string }{
+		{filter: `Meta.env != prod`, wantStates: "n01: exit 0, n02: exit 0, n03: exit 0"},
+		{filter: `Meta.env == dev`, wantStates: "n01: exit 0, n03: down"},
+		{filter: `not (Meta.env matches prod)`, wantStates: "n01: exit 0, n02: down, n03: down"},
+	}
+	for _, test := range tests {
+		t.Run(test.filter, func(t *testing.T) {
+			withCluster(t, uniformFleet(4, succeeds), func(t *testing.T, c *cluster) {
+				c.pastRun(earlierID, onFleet)
+				withEnvs("dev", noEnv, unsynced, "prod")(c)
+
+				result := c.rollOut(consulexec.WithRollbackOf(earlierID), consulexec.WithFilter(test.filter))
+
+				checkStates(t, result, test.wantStates)
+			})
+		})
+	}
+}
+
+// An answer is what a part of a filter says about a node. The order is that of three-valued logic.
+type answer int
+
+const (
+	no answer = iota
+	undecided
+	yes
+)
+
+// A modelFilter is an expression, with a model of its meaning.
+type modelFilter struct {
+	text string
+
+	// eval returns the answer for a node. isNegated says that the filter as a whole negates the part,
+	// and the answer includes that negation.
+	eval func(meta map[string]string, isNegated bool) answer
+}
+
+func randomComparison(random *rand.Rand) modelFilter {
+	forms := []string{
+		"Meta.K == x", "Meta.K matches x", "x in Meta.K", "Meta.K contains x", "K in Meta",
+		"Meta.K != x", "Meta.K not matches x", "x not in Meta.K", "Meta.K not contains x", "K not in Meta",
+	}
+	form := random.IntN(len(forms))
+	key := []string{"a", "b"}[random.IntN(2)]
+
+	eval := func(meta map[string]string, isNegated bool) answer {
+		value, hasKey := meta[key]
+		isNegative := (form >= len(forms)/2) != isNegated
+		holds := value == "x"
+		if strings.HasSuffix(forms[form], "in Meta") {
+			holds = hasKey
+		} else if !hasKey && isNegative {
+			return undecided
+		}
+
+		if holds != isNegative {
+			return yes
+		}
+		return no
+	}
+	return modelFilter{text: strings.ReplaceAll(forms[form], "K", key), eval: eval}
+}
+
+func randomFilter(random *rand.Rand, depth int) modelFilter {
+	if depth == 0 || random.IntN(5) == 0 {
+		return randomComparison(random)
+	}
+
+	left := randomFilter(random, depth-1)
+	operator := []string{"not", "and", "or"}[random.IntN(3)]
+	if operator == "not" {
+		eval := func(meta map[string]string, isNegated bool) answer { return left.eval(meta, !isNegated) }
+		return modelFilter{text: "not " + left.text, eval: eval}
+	}
+
+	right := randomFilter(random, depth-1)
+	eval := func(meta map[string]string, isNegated bool) answer {
+		if needsBoth := (operator == "and") != isNegated; needsBoth {
+			return min(left.eval(meta, isNegated), right.eval(meta, isNegated))
+		}
+		return max(left.eval(meta, isNegated), right.eval(meta, isNegated))
+	}
+	return modelFilter{text: "(" + left.text + " " + operator + " " + right.text + ")", eval: eval}
+}
+
+func TestRandomFiltersFollowThreeValuedLogic(t *testing.T) {
+	t.Parallel()
+	metas := []map[string]string{
+		{"a": "x", "b": "x"}, {"a": "x", "b": "y"}, {"a": "y", "b": "x"}, {"a": "y", "b": "y"},
+		{"a": "x"}, {"a": "y"}, {"b": "x"}, {"b": "y"}, {},
+	}
+	nodes := uniformFleet(len(metas), succeeds)
+	for i, meta := range metas {
+		withAgents(nodes, exectest.WithMeta(meta), i+1)
+	}
+
+	withCluster(t, nodes, func(t *testing.T, c *cluster) {
+		targetsOf := func(filter string) (string, error) {
+			alive, _, err := newExec(t, c.client(), onFleet, consulexec.WithFilter(filter)).Targets(t.Context())
+			return strings.Join(alive, " "), err
+		}
+		check := func(filter, want string) {
+			if got, err := targetsOf(filter); got != want || (err != nil && want != "") {
+				t.Errorf("%s selects %q with the error %v, want %q", filter, got, err, want)
+			}
+		}
+
+		random := rand.New(rand.NewPCG(1, 2))
+		for range 200 {
+			f := randomFilter(random, 3)
+			atLeast := func(least answer) string {
+				var names []string
+				for i, meta := range metas {
+					if f.eval(meta, false) >= least {
+						names = append(names, nodes[i+1].name)
+					}
+				}
+				return strings.Join(names, " ")
+			}
+
+			if atLeast(yes) == atLeast(undecided) {
+				check(f.text, atLeast(yes))
+				continue
+			}
+			_, err := targetsOf(f.text)
+			skipping, selecting := testutil.AdvisedFilters(t, err)
+			check(skipping, atLeast(yes))
+			check(selecting, atLeast(undecided))
+		}
+	})
+}
