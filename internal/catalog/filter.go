@@ -84,21 +84,34 @@ func (l lister) evaluate(ctx context.Context, expression string, agents Agents) 
 		}
 	}
 
-	// The forms are often the same. The user's own goes first, so that an error refers to its text.
-	forms := []string{expression, parsed.Possible(), parsed.Certain()}
-	selected := make(map[string]Entries)
-	for _, form := range slices.Compact(slices.Clone(forms)) {
-		entries, err := l.nodes(ctx, listNodes, "", form)
+	// The user's own text goes first, so that an error refers to it.
+	var err error
+	answers.asWritten, err = l.nodes(ctx, listNodes, "", expression)
+	if err != nil {
+		return filterAnswers{}, err
+	}
+
+	answers.possible = answers.asWritten
+	if parsed.Possible() != expression {
+		answers.possible, err = l.nodes(ctx, listNodes, "", parsed.Possible())
 		if err != nil {
 			return filterAnswers{}, err
 		}
-		selected[form] = entries
 	}
 
-	answers.asWritten = selected[forms[0]]
-	answers.possible = selected[forms[1]]
-	answers.certain = selected[forms[2]]
-	return answers, nil
+	answers.certain = answers.possible
+	for _, node := range answers.possible {
+		if len(answers.missingKeys(node)) > 0 {
+			answers.certain, err = l.nodes(ctx, listNodes, "", parsed.Certain())
+			break
+		}
+	}
+	return answers, err
+}
+
+// missingKeys returns the keys of the negative comparisons that a node lacks.
+func (a filterAnswers) missingKeys(node entry) []filter.Key {
+	return slices.DeleteFunc(slices.Clone(a.negatedKeys), node.has)
 }
 
 // judge reports whether the named agent matches, or why there is no answer. keeps is Selection.keeps.
@@ -117,7 +130,7 @@ func (a filterAnswers) judge(name string, keeps func(string) bool) (matches bool
 
 	// If no key is missing, the node has changed between two requests.
 	node, isPossible := a.possible[checks.KeyOf(name)]
-	missing := slices.DeleteFunc(slices.Clone(a.negatedKeys), node.has)
+	missing := a.missingKeys(node)
 	if isUnsynced || !isPossible || len(missing) == 0 {
 		return false, nil
 	}

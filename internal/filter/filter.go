@@ -32,6 +32,7 @@ type Filter struct {
 // A term is a comparison of a key's value, together with any "not" that applies to nothing else.
 type term struct {
 	span
+	text   string
 	key    Key
 	quoted string // the name of the key, as a string of the filter language
 
@@ -110,6 +111,7 @@ func (f *Filter) addTerm(t term, c comparison, isNegated bool) {
 		return
 	}
 
+	t.text = f.expression[t.start:t.end]
 	t.key = Key{Map: path[0], Name: textOf(path[1])}
 	t.quoted = path[1]
 	if t.quoted == t.key.Name {
@@ -150,67 +152,74 @@ func (f Filter) NegatedKeys() []Key {
 // Possible returns an expression that selects a node if the filter does so when the node's undecided
 // comparisons count for it.
 func (f Filter) Possible() string {
-	return f.rewrite(func(t term) (guard, bool) {
-		return guard(t.isNegative), t.selectsMissing != t.isNegative
-	})
+	return f.rewrite(func(t term) string { return t.forConsul(t.isNegative) })
 }
 
 // Certain returns an expression that selects a node if the filter does so when the node's undecided
 // comparisons count against it.
 func (f Filter) Certain() string {
-	return f.rewrite(func(t term) (guard, bool) { return skipMissing, t.selectsMissing })
+	return f.rewrite(func(t term) string { return t.forConsul(false) })
 }
 
 // Skipping returns, on one line, the filter as a user can write it to have the negative comparisons of
 // these keys count against the nodes that lack them.
-func (f Filter) Skipping(keys []Key) string { return f.advise(keys, skipMissing) }
+func (f Filter) Skipping(keys []Key) string { return f.advise(keys, false) }
 
 // Selecting is like Skipping, but has the comparisons count for those nodes.
-func (f Filter) Selecting(keys []Key) string { return f.advise(keys, selectMissing) }
+func (f Filter) Selecting(keys []Key) string { return f.advise(keys, true) }
 
-func (f Filter) advise(keys []Key, g guard) string {
+func (f Filter) advise(keys []Key, selectsMissing bool) string {
 	isWanted := make(map[Key]bool)
 	for _, key := range keys {
 		isWanted[key] = true
 	}
-	return oneLine(f.rewrite(func(t term) (guard, bool) { return g, t.isNegative && isWanted[t.key] }))
+
+	return oneLine(f.rewrite(func(t term) string {
+		if !t.isNegative || !isWanted[t.key] {
+			return t.text
+		}
+		return t.enclose(t.guarded(selectsMissing))
+	}))
 }
 
-// A guard is a test for a key, which decides how a term counts for the nodes that lack the key.
-type guard bool
-
-const (
-	skipMissing   guard = false
-	selectMissing guard = true
-)
-
-// rewrite returns the expression with a guard before each term for which guardOf says that it needs one.
-func (f Filter) rewrite(guardOf func(term) (g guard, isNeeded bool)) string {
+// rewrite returns the expression with each term replaced by what replace returns for it.
+func (f Filter) rewrite(replace func(term) string) string {
 	var rewritten strings.Builder
 	copied := 0
 	for _, t := range f.terms {
-		g, isNeeded := guardOf(t)
-		if !isNeeded {
-			continue
-		}
-
 		rewritten.WriteString(f.expression[copied:t.start])
-		rewritten.WriteString(t.guarded(f.expression[t.start:t.end], g))
+		rewritten.WriteString(replace(t))
 		copied = t.end
 	}
 	return rewritten.String() + f.expression[copied:]
 }
 
-// guarded returns the text of the term with a guard.
-func (t term) guarded(text string, g guard) string {
-	if mustBeTrue := (g == selectMissing) != t.isInverted; mustBeTrue {
-		text = t.quoted + " not in " + t.key.Map + " or " + text
-	} else {
-		text = t.quoted + " in " + t.key.Map + " and " + text
+// forConsul returns a form of the term that counts for a node without the key if selectsMissing is true,
+// and against that node otherwise. It avoids parentheses, each level of which triples the time that
+// Consul takes.
+func (t term) forConsul(selectsMissing bool) string {
+	switch {
+	case selectsMissing == t.selectsMissing:
+		return t.text
+	case selectsMissing == t.isInverted:
+		return t.guarded(selectsMissing) // "and" binds more tightly than anything around the term
+	default:
+		return t.enclose(t.guarded(selectsMissing))
 	}
+}
 
-	if t.isEnclosed {
-		return text // each level of parentheses multiplies the time that Consul takes
+// guarded returns the term behind a test for its key, which decides for the nodes without the key.
+func (t term) guarded(selectsMissing bool) string {
+	if selectsMissing == t.isInverted {
+		return t.quoted + " in " + t.key.Map + " and " + t.text
 	}
-	return "(" + text + ")"
+	return t.quoted + " not in " + t.key.Map + " or " + t.text
+}
+
+// enclose puts parentheses around a replacement for the term, unless they are already there.
+func (t term) enclose(replacement string) string {
+	if t.isEnclosed {
+		return replacement
+	}
+	return "(" + replacement + ")"
 }

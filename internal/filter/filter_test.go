@@ -18,24 +18,24 @@ func TestGuards(t *testing.T) {
 		// A plain "matches" needs the key.
 		{
 			expression: `Meta.a matches "x"`,
-			possible:   `("a" in Meta and Meta.a matches "x")`,
-			certain:    `("a" in Meta and Meta.a matches "x")`,
+			possible:   `"a" in Meta and Meta.a matches "x"`,
+			certain:    `"a" in Meta and Meta.a matches "x"`,
 		},
 		{
 			expression: `not not TaggedAddresses.wan matches a.b`,
-			possible:   `("wan" in TaggedAddresses and not not TaggedAddresses.wan matches a.b)`,
-			certain:    `("wan" in TaggedAddresses and not not TaggedAddresses.wan matches a.b)`,
+			possible:   `"wan" in TaggedAddresses and not not TaggedAddresses.wan matches a.b`,
+			certain:    `"wan" in TaggedAddresses and not not TaggedAddresses.wan matches a.b`,
 		},
 
 		// Negative comparisons.
-		{expression: `Meta.a!=x`, certain: `("a" in Meta and Meta.a!=x)`},
-		{expression: `x not in Meta.a or Node == b`, certain: `("a" in Meta and x not in Meta.a) or Node == b`},
+		{expression: `Meta.a!=x`, certain: `"a" in Meta and Meta.a!=x`},
+		{expression: `x not in Meta.a or Node == b`, certain: `"a" in Meta and x not in Meta.a or Node == b`},
 		{expression: `((Meta.a not contains x))`, certain: `("a" in Meta and (Meta.a not contains x))`},
 		{
 			expression: " ( Meta[ `a-b` ]\n\tnot\r\nmatches  1.5 )\n",
 			certain:    " ( `a-b` in Meta and Meta[ `a-b` ]\n\tnot\r\nmatches  1.5 )\n",
 		},
-		{expression: `not (Meta.a == x)`, certain: `("a" in Meta and not (Meta.a == x))`},
+		{expression: `not (Meta.a == x)`, certain: `"a" in Meta and not (Meta.a == x)`},
 		{expression: `not Meta.a matches x`, possible: `("a" not in Meta or not Meta.a matches x)`},
 		{
 			expression: `not (Node == a or Meta.a == x)`,
@@ -44,10 +44,10 @@ func TestGuards(t *testing.T) {
 
 		// Keywords that are only text.
 		{expression: `Node == "Meta.a != x"`},
-		{expression: `Meta["not ("] != ") or"`, certain: `("not (" in Meta and Meta["not ("] != ") or")`},
+		{expression: `Meta["not ("] != ") or"`, certain: `"not (" in Meta and Meta["not ("] != ") or"`},
 		{expression: `Meta.not == not`},
 		{expression: `not in Meta.a`},
-		{expression: `Node == not and Meta.a != x`, certain: `Node == not and ("a" in Meta and Meta.a != x)`},
+		{expression: `Node == not and Meta.a != x`, certain: `Node == not and "a" in Meta and Meta.a != x`},
 		{expression: "Node == `\\` or (Meta.a != x)", certain: "Node == `\\` or (\"a\" in Meta and Meta.a != x)"},
 
 		// Syntax errors.
