@@ -16,6 +16,26 @@ import (
 // segmentKey is in the metadata of every agent that has synced.
 const segmentKey = "consul-network-segment"
 
+// A Standing says how far a node already belongs to a run. The further it does, the less the rules
+// for missing keys apply, because the run must be able to finish. Each value includes the one before.
+type Standing int
+
+// The standings.
+const (
+	Unrelated Standing = iota
+
+	// Awaited means that the run is incomplete without the node, although no call may have selected
+	// it, as when the node is named but was absent from the catalog.
+	Awaited
+
+	// Selected means that a call selected the node. Consul's answer to a negative comparison counts.
+	Selected
+
+	// SelectedAlike means that the call had the same expression. All of Consul's answers count, even
+	// for a plain "matches", by which an earlier release selected nodes without the key.
+	SelectedAlike
+)
+
 // A Doubt says why an expression has no answer for an agent.
 type Doubt struct {
 	// MissingKeys lists the keys that the node lacks, and that the expression compares negatively. It
@@ -54,7 +74,7 @@ func (s *selector) filterByExpression(ctx context.Context, names []string) ([]st
 			return true
 		}
 
-		matches, doubt := answers.judge(name, s.want.keeps)
+		matches, doubt := answers.judge(name, s.want.standingOf)
 		if doubt != nil {
 			s.doubts[name] = *doubt
 		}
@@ -62,7 +82,12 @@ func (s *selector) filterByExpression(ctx context.Context, names []string) ([]st
 	}), nil
 }
 
-func (s Selection) keeps(name string) bool { return s.Keeps != nil && s.Keeps(name) }
+func (s Selection) standingOf(name string) Standing {
+	if s.Standing == nil {
+		return Unrelated
+	}
+	return s.Standing(name)
+}
 
 // evaluate asks Consul for the nodes that match each form of an expression.
 func (l lister) evaluate(ctx context.Context, expression string, agents Agents) (filterAnswers, error) {
@@ -114,22 +139,25 @@ func (a filterAnswers) missingKeys(node entry) []filter.Key {
 	return slices.DeleteFunc(slices.Clone(a.negatedKeys), node.has)
 }
 
-// judge reports whether the named agent matches, or why there is no answer. keeps is Selection.keeps.
-func (a filterAnswers) judge(name string, keeps func(string) bool) (matches bool, doubt *Doubt) {
+// judge reports whether the named agent matches, or why there is no answer.
+func (a filterAnswers) judge(name string, standingOf func(string) Standing) (matches bool, doubt *Doubt) {
 	isUnsynced := a.isUnsynced(name)
-	if !isUnsynced && a.possible.Has(name) && a.certain.Has(name) {
+	node, isPossible := a.possible[checks.KeyOf(name)]
+	if !isUnsynced && isPossible && a.certain.Has(name) {
 		return true, nil
 	}
 
-	if a.asWritten.Has(name) && keeps(name) {
-		return true, nil
+	if a.asWritten.Has(name) {
+		standing := standingOf(name)
+		if standing == SelectedAlike || (standing == Selected && isPossible) {
+			return true, nil
+		}
 	}
-	if isUnsynced && (a.asWritten.Has(name) || keeps(name)) {
+	if isUnsynced && (a.asWritten.Has(name) || standingOf(name) >= Awaited) {
 		return false, &Doubt{}
 	}
 
 	// If no key is missing, the node has changed between two requests.
-	node, isPossible := a.possible[checks.KeyOf(name)]
 	missing := a.missingKeys(node)
 	if isUnsynced || !isPossible || len(missing) == 0 {
 		return false, nil

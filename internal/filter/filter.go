@@ -25,7 +25,7 @@ type Key struct{ Map, Name string }
 // A Filter is a parsed expression.
 type Filter struct {
 	expression string
-	terms      []term // in the order of the text
+	terms      []term // in the order of the text, without those that the text itself guards
 	usesMaps   bool
 }
 
@@ -74,10 +74,29 @@ func (f *Filter) addTerms(part node, isInverted bool) {
 	case negation:
 		f.addTerms(part.operand, !isInverted)
 	case junction:
+		first := len(f.terms)
 		for _, operand := range part.operands {
 			f.addTerms(operand, isInverted)
 		}
+
+		guarded := guardedKeys(part)
+		unguarded := slices.DeleteFunc(f.terms[first:], func(t term) bool { return guarded[t.key] })
+		f.terms = f.terms[:first+len(unguarded)]
 	}
+}
+
+// guardedKeys returns the keys whose absence decides a junction, whatever its other operands say. An
+// example is "env" in the junction "env" not in Meta or Meta.env != "prod".
+func guardedKeys(j junction) map[Key]bool {
+	keys := make(map[Key]bool)
+	for _, operand := range j.operands {
+		c, isNegated, isOnly := onlyComparisonOf(operand)
+		isKeyTest := isOnly && c.operator == opContains && slices.Contains(nodeMaps, c.selector)
+		if isTrueIfMissing := c.isNegated != isNegated; isKeyTest && isTrueIfMissing != j.isAnd {
+			keys[Key{Map: c.selector, Name: textOf(c.value)}] = true
+		}
+	}
+	return keys
 }
 
 // onlyComparisonOf returns the comparison of a part that has no other, and whether the part negates it.
@@ -106,7 +125,7 @@ func (f *Filter) addTerm(t term, c comparison, isNegated bool) {
 	}
 	f.usesMaps = true
 
-	// Both "env" not in Meta and Meta.env is empty ask for the missing key in so many words.
+	// A test such as "env" in Meta compares no value, and Consul refuses "is empty" for a value.
 	if len(path) != 2 || c.operator == opEmpty {
 		return
 	}

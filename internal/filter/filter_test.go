@@ -42,6 +42,12 @@ func TestGuards(t *testing.T) {
 			certain:    `not (Node == a or ("a" not in Meta or Meta.a == x))`,
 		},
 
+		// Tests for the key.
+		{expression: `a not in Meta or (Node == b and Meta.a != x)`},
+		{expression: `Meta.a matches x and (Meta contains "a")`},
+		{expression: `b in Meta and Meta.a != x`, certain: `b in Meta and "a" in Meta and Meta.a != x`},
+		{expression: `a in Meta or Meta.a != x`, certain: `a in Meta or "a" in Meta and Meta.a != x`},
+
 		// Keywords that are only text.
 		{expression: `Node == "Meta.a != x"`},
 		{expression: `Meta["not ("] != ") or"`, certain: `"not (" in Meta and Meta["not ("] != ") or"`},

@@ -17,6 +17,7 @@ func (s span) place() span { return s }
 // A junction is two or more operands that are joined by "and", or by "or".
 type junction struct {
 	span
+	isAnd    bool
 	operands []node
 }
 
@@ -37,7 +38,8 @@ type comparison struct {
 	span
 	selector  string // as written, such as Meta.env or Meta["env"]
 	operator  operator
-	isNegated bool // the operator is "!=" or contains "not", as in "not matches" and "not in"
+	isNegated bool   // the operator is "!=" or contains "not", as in "not matches" and "not in"
+	value     string // as written; empty for "is empty"
 }
 
 // An operator is the test that a comparison performs.
@@ -139,7 +141,7 @@ func (p *parser) junction(separator *regexp.Regexp, parseOperand func() node) no
 	if len(operands) == 1 {
 		return operands[0]
 	}
-	return junction{span: p.since(start), operands: operands}
+	return junction{span: p.since(start), isAnd: separator == andToken, operands: operands}
 }
 
 // since returns the span of what was parsed since start.
@@ -170,10 +172,10 @@ func (p *parser) comparison() node {
 		p.offset = start
 		c := comparison{operator: f.operator}
 
-		var operatorText, value string
+		var operatorText string
 		switch {
 		case f.isValueFirst:
-			value = p.take(valueToken)
+			c.value = p.take(valueToken)
 			operatorText = p.take(f.token)
 			c.selector = p.take(selectorToken)
 		case f.operator == opEmpty:
@@ -182,10 +184,10 @@ func (p *parser) comparison() node {
 		default:
 			c.selector = p.take(selectorToken)
 			operatorText = p.take(f.token)
-			value = p.take(valueToken)
+			c.value = p.take(valueToken)
 		}
 
-		if c.selector != "" && operatorText != "" && (value != "" || f.operator == opEmpty) {
+		if c.selector != "" && operatorText != "" && (c.value != "" || f.operator == opEmpty) {
 			c.isNegated = strings.Contains(operatorText, "not") || strings.Contains(operatorText, "!")
 			c.span = p.since(start)
 			return c

@@ -110,25 +110,6 @@ func (p *Predecessor) VouchesFor(name string) bool {
 	return p.WasListed(name) || p.WasExcluded(name) || p.Acked[KeyOf(name)].Name == name
 }
 
-// HasSelectedWith reports whether the named node was selected by a call in which option had the
-// given value.
-func (p *Predecessor) HasSelectedWith(name, option, value string) bool {
-	if n, hasAcked := p.Acked[KeyOf(name)]; hasAcked && p.calls[n.call].valueOf(option) == value {
-		return true
-	}
-
-	t := p.targets.byName[name]
-	if t == nil {
-		return false
-	}
-	for _, call := range p.calls {
-		if call.valueOf(option) == value && slices.Contains(t.Selections, call.Selection) {
-			return true
-		}
-	}
-	return false
-}
-
 // HasStartedWith reports whether any node was started by a call whose Call.InstanceIDs was this
 // regular expression. The empty string stands for a call in which all service instances counted.
 func (p *Predecessor) HasStartedWith(instanceIDs string) bool {

@@ -19,21 +19,34 @@ import (
 
 // An undecidedNode would be selected only if a negative comparison counted as true for a missing key.
 type undecidedNode struct {
-	name   string
-	keys   []filter.Key // see catalog.Doubt.MissingKeys
-	isKept bool         // see catalog.Selection.Keeps
+	name      string
+	keys      []filter.Key // see catalog.Doubt.MissingKeys
+	isAwaited bool         // the node already belongs to the run, and so is no reason to refuse it
 }
 
-// isMemberOf returns a function that reports whether the run has started or still awaits a node.
-func isMemberOf(record Record) func(name string) bool {
-	members := sync.OnceValue(func() map[recordstore.NodeKey]bool {
-		keys := make(map[recordstore.NodeKey]bool)
-		for _, name := range record().Members() {
-			keys[recordstore.KeyOf(name)] = true
+// standingIn returns a function that tells a node's standing in the call's own run.
+func (f Finder) standingIn(record Record) func(name string) catalog.Standing {
+	standings := sync.OnceValue(func() map[recordstore.NodeKey]catalog.Standing {
+		contents := record()
+		all := make(map[recordstore.NodeKey]catalog.Standing)
+		for _, name := range contents.Members() {
+			key := recordstore.KeyOf(name)
+			all[key] = max(all[key], f.standingOfMember(contents, name))
 		}
-		return keys
+		return all
 	})
-	return func(name string) bool { return members()[recordstore.KeyOf(name)] }
+	return func(name string) catalog.Standing { return standings()[recordstore.KeyOf(name)] }
+}
+
+func (f Finder) standingOfMember(record *recordstore.Contents, name string) catalog.Standing {
+	switch {
+	case !record.HasAcked(name) && !record.WasListed(name):
+		return catalog.Awaited
+	case record.HasSelectedWith(name, "WithFilter", f.cfg.CatalogFilter):
+		return catalog.SelectedAlike
+	default:
+		return catalog.Selected
+	}
 }
 
 // takeDoubtful removes the nodes in found.Doubts from those that the call would start or report as
@@ -56,19 +69,20 @@ func (f Finder) takeDoubtful(found catalog.Nodes) (rest catalog.Nodes, doubtful 
 	return found, doubtful
 }
 
-// addDoubtful adds the nodes that takeDoubtful returned to found. keeps is [catalog.Selection.Keeps].
+// addDoubtful adds the nodes that takeDoubtful returned to found.
 func (f Finder) addDoubtful(
-	found *Found, names []string, doubts map[string]catalog.Doubt, keeps func(string) bool,
+	found *Found, names []string, doubts map[string]catalog.Doubt, standingOf func(string) catalog.Standing,
 ) {
 	for _, name := range names {
 		doubt := doubts[name]
+		isAwaited := standingOf(name) >= catalog.Awaited
 		switch {
 		case !found.Agents.IsAlive(name) && f.cfg.DownPolicy() != rollout.ReportDown:
 			f.AddDown(found, name, nodes.AgentDown) // WithoutDown leaves it out, whatever the filter means
 		case !doubt.IsUnsynced():
-			node := undecidedNode{name: name, keys: doubt.MissingKeys, isKept: keeps(name)}
+			node := undecidedNode{name: name, keys: doubt.MissingKeys, isAwaited: isAwaited}
 			found.undecided = append(found.undecided, node)
-		case keeps(name):
+		case isAwaited:
 			f.AddDown(found, name, nodes.NotSynced) // the run must not succeed without it
 		default:
 			found.Unsynced = append(found.Unsynced, name)
@@ -82,8 +96,8 @@ func (f Finder) reportUndecided(found Found, record Record) (Found, error) {
 	undecided := found.undecided
 	found.undecided = nil
 
-	isKept := func(n undecidedNode) bool { return n.isKept }
-	if others := slices.DeleteFunc(slices.Clone(undecided), isKept); len(others) > 0 {
+	isAwaited := func(n undecidedNode) bool { return n.isAwaited }
+	if others := slices.DeleteFunc(slices.Clone(undecided), isAwaited); len(others) > 0 {
 		if isNew := len(record().Acked) == 0 && !record().IsStopped(); isNew {
 			return Found{}, f.undecidedError(others)
 		}

@@ -19,7 +19,7 @@ var notInProduction = consulexec.WithFilter(`Meta.env != "prod"`)
 
 const (
 	refusedForEnv = `lacks the key "env"`
-	downForEnv    = `lacks the filter's key "env"`
+	downForEnv    = `lacks the key "env", which the filter needs`
 	notSyncedYet  = "whose metadata is not in the catalog yet"
 )
 
@@ -146,6 +146,14 @@ func TestFilterOnMetadataSelectsNoAgentThatHasNotSynced(t *testing.T) {
 			wantErrIs: []error{consulexec.ErrNoTargets},
 		},
 		{
+			name:      "the error of WithMinNodes names the node",
+			nodes:     uniformFleet(2, succeeds),
+			before:    withEnvs("dev", unsynced),
+			options:   options{onFleet, notInProduction, consulexec.WithMinNodes(2)},
+			wantErr:   "n02, " + notSyncedYet,
+			wantErrIs: []error{consulexec.ErrNoTargets},
+		},
+		{
 			name:    "no agent has Consul's own key",
 			nodes:   uniformFleet(2, succeeds),
 			before:  withEnvs(unsynced, unsynced),
@@ -179,6 +187,15 @@ func TestRunThatIsUnderWayFinishesDespiteItsFilter(t *testing.T) {
 		call.wantReplayed = true
 		return call
 	}
+	secondIsDown := func(before func(*cluster), why string, isReplayed bool) sequenceCall {
+		return sequenceCall{
+			before:        before,
+			wantStarted:   "n01",
+			wantErr:       why,
+			wantRetryable: true,
+			wantReplayed:  isReplayed,
+		}
+	}
 	succeeded := sequenceCall{wantStarted: "n01 n02", wantStates: "n01: exit 0, n02: exit 0"}
 	after := func(before func(*cluster), call sequenceCall) sequenceCall {
 		call.before = before
@@ -203,13 +220,7 @@ func TestRunThatIsUnderWayFinishesDespiteItsFilter(t *testing.T) {
 			options: options{consulexec.WithFilter("Meta.env == dev")},
 			calls: []sequenceCall{
 				begin,
-				{
-					before:        restarted("dev", unsynced),
-					wantStarted:   "n01",
-					wantErr:       "n02 (has not synced its metadata yet",
-					wantRetryable: true,
-					wantReplayed:  true,
-				},
+				secondIsDown(restarted("dev", unsynced), "n02 (has not synced its metadata yet", true),
 				after(withEnvs("dev", "dev"), succeeded),
 			},
 		},
@@ -230,19 +241,42 @@ func TestRunThatIsUnderWayFinishesDespiteItsFilter(t *testing.T) {
 			name:  "the new node gets a key that does not select it",
 			calls: []sequenceCall{begin, thirdIsUndecided, after(withEnvs("dev", "dev", "prod"), replayed)},
 		},
+		{
+			name: "the reason names a key that the filter does not test for",
+			options: options{
+				consulexec.WithFilter(`(hold not in Meta or Meta.hold != yes) and Meta.env != prod`),
+			},
+			calls: []sequenceCall{begin, thirdIsUndecided},
+		},
+		{
+			name:    "a named node does not become one of its own by being absent",
+			options: options{notInProduction, consulexec.WithNodes("n01", "n02")},
+			calls: []sequenceCall{
+				secondIsDown(func(c *cluster) { withEnvs("dev")(c); c.Leave("n02") }, "no such agent", false),
+				secondIsDown(restarted("dev", unsynced), "has not synced", true),
+				secondIsDown(nil, "has not synced", true),
+				secondIsDown(withEnvs("dev", noEnv), downForEnv, true),
+				secondIsDown(leavingCatalog("n02"), "no such agent", true),
+				secondIsDown(startingAgent("n02"), downForEnv, true),
+			},
+		},
+		{
+			name: "a mistyped matches selects none of the nodes that another filter has selected",
+			calls: []sequenceCall{begin, {
+				before:      startingAgent("n02"),
+				options:     options{consulexec.WithFilter("Meta.evn matches dev")},
+				wantStarted: "n01",
+				wantErrIs:   consulexec.ErrNoTargets,
+			}},
+		},
 		{name: "the new node is excluded", calls: []sequenceCall{begin, thirdIsUndecided, excluding}},
 		{
 			name: "a node that it has dropped is new",
 			calls: []sequenceCall{
 				begin,
 				{before: restarted("dev", "prod"), wantStarted: "n01", wantReplayed: true},
-				{
-					before:        withEnvs("dev", noEnv),
-					wantStarted:   "n01",
-					wantErr:       downForEnv,
-					wantRetryable: true,
-					wantReplayed:  true,
-				},
+				secondIsDown(withEnvs("dev", noEnv), downForEnv, true),
+				secondIsDown(nil, downForEnv, true),
 			},
 		},
 	}
@@ -277,6 +311,7 @@ func TestRollbackIsNotRefusedForItsFilter(t *testing.T) {
 	tests := []struct{ filter, wantStates string }{
 		{filter: `Meta.env != prod`, wantStates: "n01: exit 0, n02: exit 0, n03: exit 0"},
 		{filter: `Meta.env == dev`, wantStates: "n01: exit 0, n03: down"},
+		{filter: `Meta.env matches dev`, wantStates: "n01: exit 0, n03: down"},
 		{filter: `not (Meta.env matches prod)`, wantStates: "n01: exit 0, n02: down, n03: down"},
 	}
 	for _, test := range tests {

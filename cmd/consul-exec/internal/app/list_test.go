@@ -75,7 +75,7 @@ func TestListPrintsTheSelectedNodes(t *testing.T) {
 	})
 }
 
-func TestListWarnsOfANodeThatHasNotSyncedItsMetadata(t *testing.T) {
+func TestListAndRawWarnOfANodeThatHasNotSyncedItsMetadata(t *testing.T) {
 	withFleet(t, func(t *testing.T, p program) {
 		p.cluster.Fault(catalogfault.Unsynced())
 		p.cluster.SetMeta("web-1", map[string]string{catalogfault.SyncedKey: "", "rack": "a"})
@@ -83,6 +83,10 @@ func TestListWarnsOfANodeThatHasNotSyncedItsMetadata(t *testing.T) {
 		p.check(t, call{
 			flags:  "-list -service-name=web -filter=Meta.rack!=b",
 			stdout: "web-1\n",
+			stderr: "warning: the filter leaves out web-2, …\n",
+		}, call{
+			flags:  "-format=raw -service-name=web -filter=Meta.rack!=b uptime",
+			stdout: "……",
 			stderr: "warning: the filter leaves out web-2, …\n",
 		})
 	})
