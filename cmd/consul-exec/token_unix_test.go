@@ -9,8 +9,7 @@ import (
 	"os"
 	"testing"
 
-	"github.com/hashicorp/consul/api"
-
+	"github.com/consulexec/consulexec/cmd/consul-exec/internal/completion"
 	"github.com/consulexec/consulexec/cmd/consul-exec/internal/fixture"
 	"github.com/consulexec/consulexec/exectest"
 	"github.com/consulexec/consulexec/internal/testsupport/testenv"
@@ -83,28 +82,17 @@ func TestTokenPipeIsReadOnce(t *testing.T) {
 	checkOutcome(t, cmd, outcome{stdout: "a\n"})
 }
 
-func TestTokenInUTF16IsReadAndRotated(t *testing.T) {
-	t.Setenv("CONSUL_HTTP_TOKEN_FILE", fixture.TempFile(t, fixture.InUTF16("first\n")))
-	path := os.Getenv("CONSUL_HTTP_TOKEN_FILE")
+func TestTokenInUTF16ServesARunAndCompletion(t *testing.T) {
+	t.Parallel()
 
 	cluster := fixture.NewCluster(t, fixture.AnsweringNode("a", "", 0))
-	config := api.DefaultConfig()
-	config.Address = cluster.URL
-	client, err := newClient(config)
-	if err != nil {
-		t.Fatal(err)
-	}
+	requireToken(cluster, "mine")
+	flag := "-token-file=" + fixture.TempFile(t, fixture.InUTF16("mine\n"))
 
-	for _, token := range []string{"first", "second"} {
-		if err := os.WriteFile(path, []byte(fixture.InUTF16(token+"\n")), 0o600); err != nil {
-			t.Fatal(err)
-		}
-		removeFault := requireToken(cluster, token)
-		if _, _, err := client.Catalog().Nodes(nil); err != nil {
-			t.Errorf("with the token %q: %v", token, err)
-		}
-		removeFault()
-	}
+	checkOutcome(t, newCommand(t, cluster.URL, flag, "x"), outcome{stdout: fixture.AnyText})
+
+	complete := newCommand(t, cluster.URL, completion.Flag, "consul-exec "+flag+" -nodes=")
+	checkOutcome(t, complete, outcome{stdout: "words\n-nodes=\n-nodes=a\n"})
 }
 
 func TestTokenOnStandardInputIsNotIgnoredInput(t *testing.T) {

@@ -17,8 +17,8 @@ const (
 	maxTLSFileSize = 8 << 20
 )
 
-// readTextFile returns the contents of a file, which may be a pipe, without the byte-order mark that
-// editors on Windows add. It fails if the file has more than limit bytes, or is in UTF-16.
+// readTextFile returns the contents of a file, which may be a pipe, in UTF-8 and without the
+// byte-order mark that programs on Windows add. It fails if the file has more than limit bytes.
 func readTextFile(path string, limit int) ([]byte, error) {
 	file, err := os.Open(path)
 	if err != nil {
@@ -32,8 +32,6 @@ func readTextFile(path string, limit int) ([]byte, error) {
 		return nil, err
 	case len(content) > limit:
 		return nil, fmt.Errorf("%s is too large: want at most %d KiB", path, limit>>10)
-	case bom.IsUTF16(string(content)):
-		return nil, fmt.Errorf("%s is in UTF-16: save it as UTF-8", path)
 	}
-	return []byte(bom.Trim(string(content))), nil
+	return []byte(bom.Trim(bom.ToUTF8(string(content)))), nil
 }

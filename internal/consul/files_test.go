@@ -9,15 +9,15 @@ import (
 
 func TestTokenFileMayComeFromWindows(t *testing.T) {
 	startEchoServer(t)
-	setTokenFile(t, "\ufeffsecret\r\n")
+	path := setTokenFile(t, "\xff\xfea\x00\r\x00\n\x00")
+	connection := mustConnect(t)
+	checkToken(t, connection, "a")
 
-	checkToken(t, mustConnect(t), "secret")
-}
+	writeFile(t, path, "\xfe\xff\x00b\x00\n")
+	checkToken(t, connection, "b")
 
-func TestTokenFileInUTF16IsRefusedWithTheCause(t *testing.T) {
-	_, err := NewAPIClient(&api.Config{TokenFile: setTokenFile(t, "\xff\xfea\x00")})
-
-	checkErrorHas(t, err, "is in UTF-16")
+	writeFile(t, path, "\ufeffc\r\n")
+	checkToken(t, connection, "c")
 }
 
 func TestTLSFilesMayHaveAByteOrderMark(t *testing.T) {
