@@ -95,6 +95,21 @@ func TestTokenInUTF16ServesARunAndCompletion(t *testing.T) {
 	checkOutcome(t, complete, outcome{stdout: "words\n-nodes=\n-nodes=a\n"})
 }
 
+func TestEmptyTokenFileDoesNotFallBackOnTheEnvironment(t *testing.T) {
+	t.Parallel()
+
+	cluster := fixture.NewCluster(t, fixture.AnsweringNode("a", "", 0))
+	for _, path := range []string{fixture.TempFile(t, ""), "/dev/stdin"} {
+		cmd := newCommand(t, cluster.URL, "-token-file="+path, "x")
+		cmd.Env = append(cmd.Env, "CONSUL_HTTP_TOKEN=other")
+		wrapInShell(cmd, `false | "$0" "$@"`)
+		checkOutcome(t, cmd, outcome{status: 1, stderr: "…the token file " + path + " is empty…\n"})
+	}
+	if requests := cluster.Requests(); len(requests) > 0 {
+		t.Errorf("sent %d requests, want none", len(requests))
+	}
+}
+
 func TestTokenOnStandardInputIsNotIgnoredInput(t *testing.T) {
 	t.Parallel()
 
