@@ -47,9 +47,10 @@ func isAlias(name string) bool {
 	return isAlias
 }
 
-// IsAliasOf reports whether alias is the alias of the named node. See [Changes.Names].
-func IsAliasOf(alias, name string) bool {
-	return isAlias(alias) && hashOf(alias) == hashOf(name)
+// AliasOf returns the alias of a node, given any spelling of its name, or the alias itself. See
+// [Changes.Names].
+func AliasOf(name string) string {
+	return hashOf(name).alias()
 }
 
 // Names returns the sorted names of the nodes. It takes each name from its first occurrence in

@@ -30,7 +30,7 @@ func TestAliasStandsForItsNode(t *testing.T) {
 		t.Errorf("got the names %q, want the real name", got)
 	}
 	for _, name := range []string{aliasPrefix, aliasOfWeb1 + "00", aliasOfWeb1 + "x", "web-1"} {
-		if IsAliasOf(name, "web-1") {
+		if isAlias(name) && AliasOf(name) == AliasOf("web-1") {
 			t.Errorf("%q counts as the alias of web-1", name)
 		}
 	}

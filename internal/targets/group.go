@@ -120,7 +120,7 @@ func (e earlierRuns) minPassing(name string) int {
 func (e earlierRuns) suspectProviders(agents catalog.Agents) []string {
 	var names []string
 	for name := range agents {
-		if e.isSuspect(name) && e.countsAlike(name) && !slices.Contains(e.cfg.Without, name) {
+		if e.isSuspect(name) && e.countsAlike(name) && !e.cfg.IsExcluded(name) {
 			names = append(names, name)
 		}
 	}

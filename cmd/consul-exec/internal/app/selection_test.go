@@ -1,14 +1,18 @@
 package app
 
 import (
+	"fmt"
+	"math"
 	"net/http"
 	"strings"
 	"testing"
 	"testing/synctest"
+	"time"
 
 	"github.com/consulexec/consulexec"
 	"github.com/consulexec/consulexec/cmd/consul-exec/internal/fixture"
 	"github.com/consulexec/consulexec/exectest"
+	"github.com/consulexec/consulexec/internal/testsupport/testenv"
 )
 
 // withSimilarNames runs a test in a bubble, on a cluster whose names are parts of each other.
@@ -143,4 +147,29 @@ func TestTooFewNodesRunNothing(t *testing.T) {
 		}
 		p.mustEndWith(t, statusOK, "-service-name=api -min-nodes=2 x")
 	})
+}
+
+// With 100,000 names, a quadratic step takes tens of seconds, and a linear one a fraction of a second.
+func TestLongListOfExclusionsTakesLinearTime(t *testing.T) {
+	testenv.SkipIfShort(t)
+
+	flags := "-nodes=web-[1-%[1]d] -exclude=web-[2-%[1]d] -failed-file=" + fixture.TempFile(t, "") + " x"
+	fastest := func(numNames int) time.Duration {
+		best := time.Duration(math.MaxInt64)
+		for range 3 {
+			began := time.Now()
+			synctest.Test(t, func(t *testing.T) {
+				p := program{cluster: fixture.NewCluster(t, fixture.AnsweringNode("web-1", "", 0))}
+				p.mustEndWith(t, statusOK, fmt.Sprintf(flags, numNames))
+			})
+			best = min(best, time.Since(began))
+		}
+		return best
+	}
+
+	const factor = 20
+	short, long := fastest(100_000/factor), fastest(100_000)
+	if long > 5*factor*short {
+		t.Errorf("%d times as many names took %v instead of %v", factor, long, short)
+	}
 }
