@@ -28,6 +28,9 @@ func (p *parser) addVariable(assignment string) {
 
 // addVariables applies -env-file.
 func (p *parser) addVariables(content string) error {
+	if isNullDevice(p.fileName) {
+		return nil
+	}
 	return envfile.Parse(textfile.Decode(content), p.variables)
 }
 

@@ -1,11 +1,15 @@
 package cmdline
 
 import (
+	"errors"
 	"fmt"
+	"io/fs"
 	"os"
 	"path"
 	"slices"
+	"strings"
 
+	"github.com/consulexec/consulexec"
 	"github.com/consulexec/consulexec/cmd/consul-exec/internal/textfile"
 )
 
@@ -20,6 +24,17 @@ var stdinPaths = []string{"/dev/stdin", "/dev/fd/0", "/proc/self/fd/0"}
 
 func isStdinPath(name string) bool {
 	return slices.Contains(stdinPaths, path.Clean(name))
+}
+
+// meansStdin reports whether a flag that reads the named file gets standard input.
+func meansStdin(name string) bool {
+	return name == "-" || isStdinPath(name)
+}
+
+// isNullDevice reports whether name is /dev/null or, on Windows, NUL. That name is how a user asks
+// for an empty file, whereas other empty input may come from a command that failed.
+func isNullDevice(name string) bool {
+	return strings.EqualFold(path.Clean(name), os.DevNull)
 }
 
 // wantsStdin reports whether the flag's value refers to standard input. This also covers files that
@@ -53,7 +68,7 @@ func (p *parser) checkStdinReaders() error {
 // readFile returns the content of the named file, and fails if it has more than limit bytes. It reads
 // p.stdin if name is "-" or one of stdinPaths.
 func (p *parser) readFile(name string, limit int) (string, error) {
-	if name == "-" || isStdinPath(name) {
+	if meansStdin(name) {
 		p.cfg.HandlesInput = true
 		return textfile.Read(p.stdin, limit)
 	}
@@ -64,6 +79,51 @@ func (p *parser) readFile(name string, limit int) (string, error) {
 	}
 	defer file.Close()
 	return textfile.Read(file, limit)
+}
+
+// setInput applies -stdin-file.
+func (p *parser) setInput(input string) error {
+	if input == "" {
+		if err := p.checkEmptyInput(); err != nil {
+			return err
+		}
+	}
+
+	size := len(input)
+	p.cfg.StdinBytes = &size
+	p.cfg.HandlesInput = true
+	p.addOption(consulexec.WithStdin([]byte(input)))
+	return nil
+}
+
+// checkEmptyInput returns an error unless the file of -stdin-file, which had no data, is empty on
+// purpose. Otherwise `false | consul-exec -stdin-file=- 'cat >app.conf'` would empty app.conf.
+func (p *parser) checkEmptyInput() error {
+	const advice = "to send empty input, name an empty regular file or " + os.DevNull
+
+	if isNullDevice(p.fileName) {
+		return nil
+	}
+
+	info, err := p.statFile(p.fileName)
+	if err != nil || !info.Mode().IsRegular() {
+		return errors.New("is empty, so nothing ran: did the command that writes it fail? " + advice)
+	}
+	if info.Size() > 0 && meansStdin(p.fileName) {
+		return errors.New("is empty, so nothing ran: an earlier command has read all of it; " + advice)
+	}
+	return nil
+}
+
+// statFile describes the file that readFile reads.
+func (p *parser) statFile(name string) (fs.FileInfo, error) {
+	if !meansStdin(name) {
+		return os.Stat(name)
+	}
+	if file, isFile := p.stdin.(*os.File); isFile {
+		return file.Stat()
+	}
+	return nil, errors.ErrUnsupported
 }
 
 // connectionReadsStdin reports whether the Consul client will read one of its files from standard input.

@@ -2,6 +2,7 @@ package cmdline
 
 import (
 	"fmt"
+	"os"
 	"slices"
 	"strings"
 	"testing"
@@ -78,5 +79,17 @@ func TestOnlyTextInUTF16IsDecoded(t *testing.T) {
 	cfg, err := Parse([]string{"-env-file=" + path, "-stdin-file=" + path, "x"}, nil)
 	if err != nil || !slices.Equal(cfg.EnvNames, []string{"A"}) || *cfg.StdinBytes != 12 {
 		t.Errorf("variables %q, error %v; want A, and the 12 bytes of the input unchanged", cfg.EnvNames, err)
+	}
+}
+
+func TestOnlyTheNullDeviceMayBeAnEmptyFileOfVariables(t *testing.T) {
+	cfg, err := Parse([]string{"-env=A=1", "-env-file=" + os.DevNull, "x"}, nil)
+	if err != nil || !slices.Equal(cfg.EnvNames, []string{"A"}) {
+		t.Errorf("variables %q, error %v; want only A", cfg.EnvNames, err)
+	}
+
+	for _, name := range []string{"-", fixture.TempFile(t, "")} {
+		_, err := Parse([]string{"-env-file=" + name, "x"}, strings.NewReader(""))
+		fixture.CheckMatches(t, name, fmt.Sprint(err), "…is empty…"+os.DevNull)
 	}
 }

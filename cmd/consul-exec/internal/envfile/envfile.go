@@ -1,17 +1,20 @@
 // Package envfile reads environment variables from a .env file, in the syntax of Docker Compose. It
 // refuses the forms that Compose and a shell would read differently.
 //
-// Errors give a line, but never quote the file, because any part of it may be a secret.
+// Errors give a line, but never quote the file, because any part of it may be a secret. At most, they
+// name a variable of this process's environment.
 package envfile
 
 import (
 	"errors"
 	"fmt"
+	"os"
 	"regexp"
 	"strings"
 	"unicode/utf8"
 
 	"github.com/compose-spec/compose-go/v2/dotenv"
+	"github.com/compose-spec/compose-go/v2/template"
 
 	"github.com/consulexec/consulexec/cmd/consul-exec/internal/textfile"
 )
@@ -23,6 +26,10 @@ const (
 
 	maxAssignments = 10_000
 	maxValueSize   = 128 << 10 // Linux's limit for one variable
+
+	// maxConditionals applies to each value, because package dotenv reads the rest of the value again
+	// for each conditional reference.
+	maxConditionals = 100
 )
 
 // blank matches white space within a line. It includes the no-break space, which web pages and some
@@ -48,10 +55,19 @@ var (
 	// escapeHider hides the characters that a backslash has made literal.
 	escapeHider = strings.NewReplacer(`\\`, `\\`, `\$`, `\_`, "\\`", `\_`)
 
-	// backquoteUnescaper resolves an escape that package dotenv lacks. Without it, no spelling would be
-	// left for a value with both a single quote and backquotes.
-	backquoteUnescaper = strings.NewReplacer(`\\`, `\\`, "\\`", "`")
+	// escapeAdapter makes up for two faults of package dotenv. The package lacks the escape for a
+	// backquote, without which no spelling would be left for a value with both a single quote and
+	// backquotes. And it turns \$ into $$, so that in "$\$A" the first two would pair up and expose $A.
+	escapeAdapter = strings.NewReplacer(`\\`, `\\`, "\\`", "`", `\$`, `\$`, `$\$`, `\$\$`)
 )
+
+// conditionalPattern matches an escape, or the start of a conditional reference: one that says what
+// applies if its variable is unset, such as ${NAME:-default}.
+var conditionalPattern = regexp.MustCompile(`\\.|\$\{[A-Za-z_]\w*:?[-+?]`)
+
+// conditionalMark is put before the name in each conditional reference, because package dotenv does not
+// say for which kind of reference it looks up a name.
+const conditionalMark = "consulexec_conditional_"
 
 var errEncoding = errors.New("has a NUL byte or is not UTF-8: save the file as UTF-8")
 
@@ -64,7 +80,7 @@ type doubt struct {
 var doubts = []doubt{
 	{regexp.MustCompile(`\$\$|^\$['"]|^([^"].*)?\\\$`), "has a $ that may be literal"},
 	{regexp.MustCompile("\\$\\(|`.*`"), "has a command, which would not be run"},
-	{regexp.MustCompile(`\$\{\w*([^\w}]|$)`), "has ${ without a plain name"},
+	{regexp.MustCompile(`\$\{\w*(:[^-+?]|[^\w}:+?-]|$)`), "has ${ in a form that Compose lacks"},
 	{regexp.MustCompile(`^([^"].*)?\\( |$)`), "has a backslash before a space or the end of the line"},
 	{
 		regexp.MustCompile(`^"(([A-Za-z]:(\\[^\\].*)?|\\\\[^\\]+)\\n|(?s:\\.|[^\\])*\\[abfrtv0\n])`),
@@ -76,7 +92,8 @@ var doubts = []doubt{
 }
 
 // Parse adds the variables in text to variables. A value may refer to the variables that are in the map
-// by then, but not to the environment of this process.
+// by then, but not to the environment of this process. Compose would use that environment, so Parse
+// refuses a reference such as ${NAME:-default} if only the environment sets the name.
 func Parse(text string, variables map[string]string) error {
 	text = textfile.WithUnixLineEnds(text)
 	p := &parser{variables: variables, size: len(text)}
@@ -84,7 +101,8 @@ func Parse(text string, variables map[string]string) error {
 	const blanks = " \t\n\f\u00a0" + textfile.ByteOrderMark
 	rest := strings.TrimLeft(text, blanks)
 	if rest == "" {
-		return errors.New("is empty: did the command that writes it fail?")
+		return errors.New("is empty: did the command that writes it fail? " +
+			"to set nothing, put a comment in it, or name " + os.DevNull)
 	}
 
 	for ; rest != ""; rest = strings.TrimLeft(rest, blanks) {
@@ -199,13 +217,25 @@ func findDoubt(lines, value, comment string) string {
 
 // expand carries out an assignment whose value may contain escapes and references.
 func (p *parser) expand(name, value string) error {
+	marked, numConditionals := markConditionals(value)
+	if numConditionals > maxConditionals {
+		return fmt.Errorf("the value has too many defaults: want at most %d", maxConditionals)
+	}
 	if strings.HasPrefix(value, `"`) {
-		value = backquoteUnescaper.Replace(value)
+		marked = escapeAdapter.Replace(marked)
 	}
 
 	usesUnset := false
+	inEnvironment := "" // a name in a conditional reference that only the environment sets
 	lookup := func(name string) (string, bool) {
+		name, isConditional := strings.CutPrefix(name, conditionalMark)
 		value, isSet := p.variables[name]
+		if !isSet && isConditional {
+			if _, isSetOutside := os.LookupEnv(name); isSetOutside {
+				inEnvironment = name
+			}
+			return "", false
+		}
 		usesUnset = usesUnset || !isSet
 
 		p.size += len(value)
@@ -215,9 +245,16 @@ func (p *parser) expand(name, value string) error {
 		return value, true // with false, package dotenv logs the name, which may be part of a password
 	}
 
-	assignment := strings.NewReader(name + "=" + value)
+	assignment := strings.NewReader(name + "=" + marked)
 	err := dotenv.ParseWithFormat(assignment, "", p.variables, lookup, dotenv.DotEnv)
 	switch {
+	case inEnvironment != "":
+		return fmt.Errorf("the value depends on %s, which your environment sets, but no earlier line does: "+
+			`to use your value, put -env=%[1]s="$%[1]s" before this flag; otherwise unset %[1]s`,
+			inEnvironment)
+	case errors.As(err, new(*template.MissingRequiredError)):
+		return errors.New("the value requires a variable that is unset or empty: " +
+			"set it in an earlier line, or with -env before this flag")
 	case err != nil: // its text quotes the value
 		return valueError(value, "is invalid")
 	case usesUnset:
@@ -226,4 +263,17 @@ func (p *parser) expand(name, value string) error {
 		return fmt.Errorf("the variables are too large: want at most %d MiB", MaxSize>>20)
 	}
 	return nil
+}
+
+// markConditionals adds conditionalMark to the conditional references in value, and counts them.
+func markConditionals(value string) (marked string, count int) {
+	marked = conditionalPattern.ReplaceAllStringFunc(value, func(match string) string {
+		rest, isReference := strings.CutPrefix(match, "${")
+		if !isReference {
+			return match
+		}
+		count++
+		return "${" + conditionalMark + rest
+	})
+	return marked, count
 }

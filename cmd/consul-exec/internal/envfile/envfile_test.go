@@ -4,6 +4,7 @@ import (
 	"fmt"
 	"maps"
 	"math/rand/v2"
+	"os"
 	"strings"
 	"testing"
 
@@ -61,6 +62,7 @@ func TestOrdinaryFormsAreRead(t *testing.T) {
 
 func TestAmbiguousFormsAreRefusedWithTheirLine(t *testing.T) {
 	t.Setenv("OUTSIDE", "secret")
+	unsetenv(t, "B")
 
 	causes := map[string]string{
 		"secret":               "NAME=VALUE",
@@ -77,7 +79,14 @@ func TestAmbiguousFormsAreRefusedWithTheirLine(t *testing.T) {
 		"A=pa$secret":          "no earlier line",
 		`A="${OUTSIDE}"`:       "no earlier line",
 		"A=$A:/secret":         "no earlier line",
-		"A=${B:-secret}":       "plain name",
+		"A=${B:=secret}":       "Compose lacks",
+		"A=${B%secret}":        "Compose lacks",
+		"A=${B:-secret":        "invalid",
+		"A=${B:-pa$secret}":    "no earlier line",
+		"A=${B:-secret}$B":     "no earlier line",
+		"A=${OUTSIDE:-secret}": "OUTSIDE, which your environment sets",
+		"A=${B:-${OUTSIDE+x}}": "OUTSIDE, which your environment sets",
+		"A=${B:?secret}":       "requires a variable",
 		"A=${1}secret":         "invalid",
 		"A=a$$secret":          "literal",
 		`A=\$secret`:           "literal",
@@ -102,6 +111,50 @@ func TestAmbiguousFormsAreRefusedWithTheirLine(t *testing.T) {
 		err := Parse("# note\r\nC='1\r\n2'\r\n\r\n"+text, make(map[string]string))
 		fixture.CheckMatches(t, text, fmt.Sprint(err), "line 5: …"+cause+"…")
 		fixture.CheckOmits(t, text, fmt.Sprint(err), "secret")
+	}
+}
+
+func unsetenv(t *testing.T, name string) {
+	t.Setenv(name, "") // restores the variable after the test
+	os.Unsetenv(name)
+}
+
+func TestDefaultsAreThoseOfCompose(t *testing.T) {
+	t.Setenv("SET", "outside") // the earlier line wins
+	unsetenv(t, "UNSET")
+
+	values := map[string]string{
+		"${UNSET:-/srv}":               "/srv",
+		"${UNSET-/srv}/x # note":       "/srv/x",
+		"${UNSET:-}":                   "",
+		"${SET:-/srv}":                 "1",
+		"${EMPTY:-a}/${EMPTY-b}":       "a/",
+		"${UNSET:-${UNSET:-$SET}}":     "1",
+		"${SET:-$UNSET}":               "1",
+		"${UNSET:+$UNSET:}/bin":        "/bin",
+		"${SET:+$SET:}/bin":            "1:/bin",
+		"${SET:?is needed}":            "1",
+		`"${UNSET:-a b}-${SET}"`:       "a b-1",
+		`"\${UNSET:-a} \\${UNSET:-a}"`: `${UNSET:-a} \a`,
+		"'${UNSET:-a}'":                "${UNSET:-a}",
+	}
+	for text, want := range values {
+		got := make(map[string]string)
+		if err := Parse("SET=1\nEMPTY=\nA="+text, got); err != nil || got["A"] != want {
+			t.Errorf("A=%s gives %q, %v; want %q", text, got["A"], err, want)
+		}
+	}
+}
+
+func TestEscapedDollarStaysLiteralBesideAnother(t *testing.T) {
+	values := map[string]string{
+		`"$\$B"`: "$$B", `"$\${B}"`: "$${B}", `"$\$$\$B"`: "$$$$B", `"\$$B"`: "$1", `"\\$\$B"`: `\$$B`,
+	}
+	for text, want := range values {
+		got := map[string]string{"B": "1"}
+		if err := Parse("A="+text, got); err != nil || got["A"] != want {
+			t.Errorf("A=%s gives %q, %v; want %q", text, got["A"], err, want)
+		}
 	}
 }
 
@@ -143,6 +196,7 @@ func TestVariablesAreLimited(t *testing.T) {
 	causes := map[string]string{
 		"A=x\n" + strings.Repeat("A=$A$A\n", 100): "4 MiB",
 		"A=" + strings.Repeat("x", 129<<10):       "128 KiB",
+		"A=" + strings.Repeat("${A:-x}", 101):     "too many defaults",
 		strings.Repeat("A=''\n", 10_001):          "10000",
 	}
 	for text, cause := range causes {
