@@ -44,8 +44,8 @@ func (a *App) checkNodeLists(ctx context.Context) error {
 	}
 	for _, word := range cfg.CommentWords {
 		if isNode[strings.ToLower(word.Text)] {
-			return fmt.Errorf("%s: the comment after # hides the node %q: "+
-				"remove the comment, or keep the lines of the list apart, as \"$(cat FILE)\" does",
+			return fmt.Errorf("%s: the comment after # hides the node %q: write the list without comments; "+
+				`for a file, write %[1]s="$(sed 's/#.*//' FILE)"`,
 				word.Source, word.Text)
 		}
 	}
