@@ -14,7 +14,7 @@ import (
 func TestIgnoredInputIsRefusedAndNotConsumed(t *testing.T) {
 	t.Parallel()
 
-	const advice = "…-stdin-file=-…</dev/null…\n"
+	const advice = "nothing ran: …</dev/null…-stdin-file=-…\n"
 	refused := outcome{status: 255, stderr: advice}
 	ran := outcome{stdout: fixture.AnyText}
 	refusedInText := outcome{status: 1, stderr: advice}

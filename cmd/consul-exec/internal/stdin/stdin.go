@@ -1,5 +1,5 @@
-// Package stdin detects whether a program has been given input, without consuming any of it. The
-// input may be meant for the parent process, such as a shell loop that reads lines.
+// Package stdin detects whether a program has input, and whom that input is meant for. It consumes
+// none of the input, which may belong to the parent process, such as a shell loop that reads lines.
 package stdin
 
 import (
@@ -34,7 +34,7 @@ func Peek(file *os.File, timeout time.Duration) State {
 	if err != nil || info.Mode()&fs.ModeCharDevice != 0 {
 		return Empty
 	}
-	if info.Mode()&(fs.ModeNamedPipe|fs.ModeSocket) == 0 {
+	if !isPipe(info) {
 		return peekSeekable(file)
 	}
 
