@@ -2,18 +2,11 @@ package nodes
 
 import (
 	"bytes"
-	"runtime/debug"
 	"slices"
 )
 
-const (
-	// maxBlockSize limits the unused memory at the end of a blockBuffer.
-	maxBlockSize = 1 << 20
-
-	// minHugeSize is the size from which joining the blocks is worth a garbage collection.
-	// MaxKeptTotal has room for only eight such buffers.
-	minHugeSize = 32 << 20
-)
+// maxBlockSize limits the unused memory at the end of a blockBuffer.
+const maxBlockSize = 1 << 20
 
 // A blockBuffer collects bytes in a list of blocks. Unlike a slice that grows, it does not copy the
 // bytes again and again, so it leaves no large garbage behind. The zero value is empty.
@@ -46,11 +39,6 @@ func (b *blockBuffer) bytes() []byte {
 		return nil
 	}
 	if len(b.blocks) > 1 {
-		// The requests that fetched the blocks have left up to as much garbage again. The joined
-		// copy cannot reuse that scattered memory, so the process would grow to three times the size.
-		if b.size >= minHugeSize {
-			debug.FreeOSMemory()
-		}
 		b.blocks = [][]byte{bytes.Join(b.blocks, nil)}
 	}
 	b.blocks[0] = slices.Clip(b.blocks[0])
