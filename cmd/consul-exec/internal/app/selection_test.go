@@ -100,6 +100,9 @@ func TestOutageDoesNotSkipTheCheckOfAPattern(t *testing.T) {
 		got := p.mustEndWith(t, statusError, "-id=a -node=web-1 -format=json x")
 		fixture.CheckMatches(t, "stdout", got.stdout,
 			`{"type":"summary"…"retryable":true…"error_problems":[…"unavailable"…`+"\n")
+		fixture.CheckOmits(t, "stderr", got.stderr, "consulexec: consulexec:")
+
+		p.runWithFailedFile(t, "web-1\nweb-2\n", "-node=web-1", "-nodes=web-1,web-2")
 		fixture.CheckOnlyReads(t, p.cluster.Requests())
 	})
 }

@@ -43,7 +43,7 @@ func TestCutNodeKeepsItsOwnError(t *testing.T) {
 	}}
 
 	var stdout strings.Builder
-	PrintJSONSummary(&screen.Screen{Stdout: &stdout}, result, 2)
+	PrintJSONSummary(&screen.Screen{Stdout: &stdout}, result, result.Err(), nil, 2)
 
 	fixture.CheckContains(t, "the summary", stdout.String(),
 		`"output_missing":true`,
