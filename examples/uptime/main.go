@@ -49,6 +49,7 @@ func run() error {
 
 	_, err := consulexec.Run(ctx, "uptime",
 		consulexec.OnLine(func(node, line string) { fmt.Println(node, line) }),
+		consulexec.WithoutOutput(), // the lines are printed, so the result need not keep them
 	)
 	return err
 }

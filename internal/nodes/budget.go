@@ -56,19 +56,19 @@ type outputBudget struct {
 	unexpectedBytes int // all memory that unexpected nodes hold
 }
 
-// store appends to a node's output. It keeps what the limits allow, and hashes the rest. It reports
-// whether MaxKeptTotal made it drop bytes that it should have kept.
-func (b *outputBudget) store(n *Node, output []byte) (isCut bool) {
+// store appends to a node's output. It keeps what the limits allow, and hashes the rest.
+func (b *outputBudget) store(n *Node, output []byte) {
 	o := &n.Output
 	fits := b.bytesToKeep(n, len(output))
 	kept, dropped := output[:fits], output[fits:]
 
 	o.Bytes += int64(len(output))
 	o.head.write(kept)
+	o.isOnlyHead = b.keep == KeepNone
 	if len(dropped) > 0 {
 		o.drop(dropped)
+		o.isCut = !o.isOnlyHead
 	}
-	o.isOnlyHead = b.keep == KeepNone
 	if o.isOnlyHead || len(dropped) > 0 {
 		o.Truncated = true
 	}
@@ -77,7 +77,6 @@ func (b *outputBudget) store(n *Node, output []byte) (isCut bool) {
 		o.countUnfinishedLine(output)
 	}
 	b.recount(n)
-	return len(dropped) > 0 && !o.isOnlyHead
 }
 
 // fitStderr returns as much of a node's standard error as the limits allow. The result is to replace

@@ -3,6 +3,7 @@ package nodes
 import (
 	"crypto/sha256"
 	"fmt"
+	"runtime"
 	"strings"
 	"testing"
 	"time"
@@ -278,6 +279,36 @@ func TestHeldOutputIsDeliveredBeforeTheNodeEnds(t *testing.T) {
 
 		wantOutput(t, r.wantPhase("a", Killed), "\x00", false)
 	})
+}
+
+// No chunk is split here: the second is dropped whole.
+func TestOutputIsCutIfTheLimitFallsBetweenChunks(t *testing.T) {
+	r := newAckedRun(t, Config{}, "a")
+	r.budget.keptBytes = MaxKeptTotal
+	chunk := strings.Repeat("x", minKeptPerNode)
+
+	r.write("a", chunk)
+	wantEqual(t, "IsCut at the limit", r.Node("a").Output.IsCut(), false)
+
+	r.write("a", chunk)
+	wantOutput(t, r.Node("a"), chunk, true)
+	wantEqual(t, "the node has the problem", r.Node("a").Problems().Has(OutputOverTotal), true)
+}
+
+func TestHugeOutputForcesNoGarbageCollection(t *testing.T) {
+	r := newAckedRun(t, Config{}, "a")
+	chunk := strings.Repeat("x", 1<<20)
+	for range 40 {
+		r.write("a", chunk)
+	}
+
+	var before, after runtime.MemStats
+	runtime.ReadMemStats(&before)
+	kept := r.Node("a").Output.Kept()
+	runtime.ReadMemStats(&after)
+
+	wantEqual(t, "length of Kept", len(kept), 40<<20)
+	wantEqual(t, "forced collections", after.NumForcedGC-before.NumForcedGC, 0)
 }
 
 // Each node prints 2 MiB, after other nodes have nearly used up the limit for all.

@@ -43,7 +43,6 @@ func TestLimitForAllNodesCutsLongStderr(t *testing.T) {
 	for _, keep := range []Keep{KeepWithinTotal, KeepAll, KeepNone} {
 		config := withStderr
 		config.Keep = keep
-		config.Streams = true
 		r := newRun(t, config, "first", "second", "third", "brief")
 		r.budget.keptBytes = MaxKeptTotal - 15_000
 

@@ -16,7 +16,7 @@ import (
 	"github.com/consulexec/consulexec/internal/testsupport/testutil"
 )
 
-func TestOutputBeyondTheTotalFailsUnlessTheCallerHasIt(t *testing.T) {
+func TestOutputBeyondTheTotalIsAnErrorWhateverTheCallbacks(t *testing.T) {
 	const (
 		numNodes = 4
 		perNode  = 70 << 20
@@ -39,14 +39,9 @@ func TestOutputBeyondTheTotalFailsUnlessTheCallerHasIt(t *testing.T) {
 		option   consulexec.Option
 		loops    bool
 		wantKept int
-		wantErr  bool
 	}{
-		{
-			name:     "OnNodeResult",
-			option:   consulexec.OnNodeResult(func(consulexec.NodeResult) {}),
-			wantKept: total,
-			wantErr:  true,
-		},
+		{name: "no callback", option: consulexec.WithoutServers(), wantKept: total},
+		{name: "OnEvent", option: consulexec.OnEvent(func(consulexec.Event) {}), wantKept: total},
 		{name: "OnOutput", option: consulexec.OnOutput(func(string, []byte) {}), wantKept: total},
 		{name: "OnLine", option: consulexec.OnLine(func(_, _ string) {}), wantKept: total},
 		{name: "Events", option: consulexec.OnAck(func(string) {}), loops: true, wantKept: total},
@@ -58,12 +53,13 @@ func TestOutputBeyondTheTotalFailsUnlessTheCallerHasIt(t *testing.T) {
 			testutil.Bubble(t, nodes, func(t *testing.T, srv *exectest.Server) {
 				result := runToEnd(t, test.loops, consulexec.WithClient(srv.Client()), test.option)
 
+				wantErr := test.wantKept == total
 				kept := 0
 				for _, n := range result.Nodes {
 					kept += len(n.Output)
 					isCut := len(n.Output) < perNode
 					isMissing := errors.Is(n.Err, consulexec.ErrOutputMissing)
-					if n.Truncated != isCut || isMissing != (isCut && test.wantErr) {
+					if n.Truncated != isCut || isMissing != (isCut && wantErr) {
 						t.Errorf("%s keeps %d bytes, with Truncated %t and the error %v",
 							n.Node, len(n.Output), n.Truncated, n.Err)
 					}
@@ -75,8 +71,8 @@ func TestOutputBeyondTheTotalFailsUnlessTheCallerHasIt(t *testing.T) {
 				}
 				err := result.Err()
 				lacksAdvice := err != nil && !strings.Contains(err.Error(), "WithoutOutput")
-				if (err != nil) != test.wantErr || lacksAdvice {
-					t.Errorf("got the error %v, want one that names a way out: %t", err, test.wantErr)
+				if (err != nil) != wantErr || lacksAdvice {
+					t.Errorf("got the error %v, want one that names a way out: %t", err, wantErr)
 				}
 			})
 		})

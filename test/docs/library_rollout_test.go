@@ -30,6 +30,7 @@ func deployOptions(client *api.Client, id, release string) []consulexec.Option {
 		consulexec.WithMinHealthyTime(30 * time.Second),
 		consulexec.WithHealthyDeadline(30 * time.Second),
 		consulexec.WithCommandTimeout(5 * time.Minute),
+		consulexec.WithoutOutput(),
 		consulexec.OnNodeResult(func(n consulexec.NodeResult) { log.Printf("%s: %s", n.Node, n.State) }),
 		consulexec.OnEvent(func(event consulexec.Event) {
 			if event.Type == consulexec.EventWarning {

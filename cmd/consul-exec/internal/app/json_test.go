@@ -3,17 +3,13 @@ package app
 import (
 	"context"
 	"encoding/json"
-	"errors"
 	"io"
 	"slices"
 	"strings"
 	"testing"
-	"time"
 
 	"github.com/consulexec/consulexec"
-	"github.com/consulexec/consulexec/cmd/consul-exec/internal/cmdline"
 	"github.com/consulexec/consulexec/cmd/consul-exec/internal/fixture"
-	"github.com/consulexec/consulexec/cmd/consul-exec/internal/screen"
 	"github.com/consulexec/consulexec/exectest"
 )
 
@@ -66,58 +62,12 @@ func TestJSONHasTextEvenForInvalidUTF8(t *testing.T) {
 	}, fixture.AnsweringNode("latin", "ERROR caf\xe9\nERROR b\n", 0))
 }
 
-// Printing more than a Result keeps would take minutes with the race detector, so this test makes up
-// the Result.
-func TestCutSummaryIsAnError(t *testing.T) {
-	cut := consulexec.NodeResult{
-		Node: "a", State: consulexec.StateSucceeded, Output: []byte("ab"), OutputBytes: 9, Truncated: true,
-	}
-	tests := []struct {
-		other      consulexec.NodeResult
-		wantStatus int
-	}{
-		{other: consulexec.NodeResult{Node: "b", State: consulexec.StateSucceeded}, wantStatus: 3},
-		{other: consulexec.NodeResult{Node: "b", State: consulexec.StateFailed, ExitCode: 1}, wantStatus: 2},
-	}
-	for _, test := range tests {
-		got := reportResult(t, []consulexec.NodeResult{cut, test.other}, "-format=json", "x")
+func TestSummaryHasTheCodeOfMissingOutput(t *testing.T) {
+	withFleet(t, func(t *testing.T, p program) {
+		got := p.mustEndWith(t, statusIncomplete, "-format=json -nodes=lossy,web-1 x")
 
-		s := decodeSummary(t, got.stdout)
-		if got.status != test.wantStatus || s.Status != test.wantStatus {
-			t.Errorf("status %d, and %d in the summary; want %d", got.status, s.Status, test.wantStatus)
-		}
-		if !slices.Contains(s.ErrorIs, "output_missing") {
+		if s := decodeSummary(t, got.stdout); !slices.Equal(s.ErrorIs, []string{"output_missing"}) {
 			t.Errorf("the summary has the codes %q, want output_missing", s.ErrorIs)
 		}
-		for _, message := range []string{s.Error, got.stderr} {
-			fixture.CheckContains(t, "the message", message,
-				"MiB: a;", "events", "-output-dir", "-max-output")
-		}
-		if a := s.Nodes[0]; !a.OutputMissing || !errors.Is(a.Err, consulexec.ErrOutputMissing) {
-			t.Errorf("got %+v, want the node's output to be missing", a)
-		}
-		if b := s.Nodes[1]; b.OutputMissing {
-			t.Errorf("got %+v, want the other node's output to be complete", b)
-		}
-	}
-}
-
-// reportResult returns what a command line prints if its run has no events, and ends with the given nodes.
-func reportResult(t *testing.T, nodes []consulexec.NodeResult, args ...string) outcome {
-	t.Helper()
-
-	cfg, err := cmdline.Parse(args, nil)
-	if err != nil {
-		t.Fatal(err)
-	}
-	var stdout, stderr strings.Builder
-	app := &App{Config: cfg, Screen: &screen.Screen{Stdout: &stdout, Stderr: &stderr}}
-	if err := app.prepareOptions(); err != nil {
-		t.Fatal(err)
-	}
-
-	status := app.report(t.Context(), nil, func(func(consulexec.Event)) *consulexec.Result {
-		return &consulexec.Result{Submitted: true, Done: true, Started: time.Now(), Nodes: nodes}
-	})
-	return outcome{status: status, stdout: stdout.String(), stderr: stderr.String()}
+	}, exectest.Node("lossy", printsSlowly("up\n"), exectest.LoseOutput()))
 }
