@@ -163,9 +163,10 @@ func (o *observer) emit(event Event) {
 }
 
 // queueWarning logs a warning, which emit sends once every listener has received the current event.
-func (o *observer) queueWarning(node, text string) {
+func (o *observer) queueWarning(node, text string, wrapped ...error) {
 	o.log.Warn(explain.Printable(text))
-	o.warnings = append(o.warnings, Event{Type: EventWarning, Node: node, Err: newTextError(text)})
+	warning := Event{Type: EventWarning, Node: node, Err: newTextError(text, wrapped...)}
+	o.warnings = append(o.warnings, warning)
 }
 
 func (o *observer) emitBatch(names []string, progress nodes.Progress) {
@@ -199,8 +200,11 @@ func (o *observer) warnOfEarlierLimit(n *nodes.Node) {
 	if limit == 0 || limit == o.cfg.Spec.MaxOutput {
 		return
 	}
-	o.queueWarning(n.Name, fmt.Sprintf("the output of %s is truncated to %d bytes, because ", n.Name, limit)+
-		o.cfg.Style.Text("the call that started the command used %s", "WithMaxOutput"))
+
+	text := fmt.Sprintf("the output of %s is truncated to %d bytes, because ", n.Name, limit) +
+		o.cfg.Style.Text("the call that started the command used %s", "WithMaxOutput")
+	cause := &OptionError{Option: "WithMaxOutput", Value: fmt.Sprint(limit), Err: errors.New(text)}
+	o.queueWarning(n.Name, text, cause)
 }
 
 func (o *observer) emitNodeResult(n NodeResult) {

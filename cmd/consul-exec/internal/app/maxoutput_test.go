@@ -21,8 +21,20 @@ func TestMaxOutputIsNoErrorButIsReported(t *testing.T) {
 		{flags: flags + "-nodes=a -format=raw", stdout: "same ", stderr: "truncated: a" + rest},
 		{
 			flags:  flags + "-nodes=a,b -format=diff",
-			stdout: "……no differences……",
+			stdout: "==> a,b (2): …0 (only the first 5 bytes)\nno differences in the first 5 bytes …\n…\n",
 			stderr: "truncated: a,b" + rest,
+		},
+		{
+			flags:  flags + "-nodes=a,b,web-1 -format=group",
+			stdout: "==> a,b (2): …0 (only the first 5 bytes)\n    same \n==> web-1 (1)" + exited0 + anyText,
+			stderr: "truncated: a,b" + rest,
+		},
+		{flags: flags + "-nodes=a,b -id=cut", stdout: anyText, stderr: anyText},
+		{
+			name:   "the limit of an earlier call",
+			flags:  "-nodes=a,b -id=cut -format=diff",
+			stdout: "…\nno differences in the first 5 bytes …\n…\n",
+			stderr: anyText,
 		},
 		{
 			flags:  flags + "-nodes=a -format=json",

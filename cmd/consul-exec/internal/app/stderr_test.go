@@ -1,6 +1,8 @@
 package app
 
 import (
+	"context"
+	"io"
 	"os"
 	"path/filepath"
 	"testing"
@@ -67,4 +69,61 @@ func TestMergedStreamsNeedNoRunner(t *testing.T) {
 			}
 		}
 	}, exectest.Node("plain", printsSlowly("up\n"), exectest.RefuseJobs("there is no /proc")))
+}
+
+// printsOnStderr is a node that prints "conf" as its output, and then stderr.
+func printsOnStderr(name, stderr string) exectest.Option {
+	return exectest.Node(name, exectest.Run(func(_ context.Context, job *exectest.Job) int {
+		io.WriteString(job.Output, "conf\n")
+		io.WriteString(job.Stderr, stderr)
+		return 0
+	}))
+}
+
+func TestGroupAndDiffCompareStderr(t *testing.T) {
+	const (
+		old     = "==> old-[1-2] (2)" + exited0
+		conf    = "    conf\n"
+		label   = "  standard error:\n"
+		theSame = "    (the same output as old-[1-2])\n"
+	)
+	calls := []call{
+		{
+			flags: "-format=group -stderr -nodes=old-[1-2],new,quiet",
+			stdout: old + conf + label + "    v1\n" +
+				"==> new (1)" + exited0 + conf + label + "    v2\n" +
+				"==> quiet (1)" + exited0 + conf + "4 / 4 …\n",
+			stderr: anyText,
+		},
+		{
+			flags: "-format=diff -output-dir=" + t.TempDir() + " -nodes=old-[1-2],new,quiet",
+			stdout: old +
+				"==> new (1)" + exited0 + theSame + label + "    --- old-[1-2]\n…\n…\n    -v1\n    +v2\n" +
+				"==> quiet (1)" + exited0 + theSame + label + "    --- old-[1-2]\n…\n…\n    -v1\n4 / 4 …\n",
+			stderr: anyText,
+		},
+		{
+			name:   "no differences",
+			flags:  "-format=diff -stderr -nodes=old-[1-2]",
+			stdout: old + "no differences: … the same output and standard error\n" + twoCompleted,
+			stderr: anyText,
+		},
+		{
+			name:   "a node that is down makes no difference",
+			flags:  "-format=group -stderr -nodes=old-[1-2],down-1",
+			status: 3,
+			stdout: old + conf + "==> down-1 (1): down\n…\n",
+			stderr: anyText,
+		},
+		{flags: "-id=a -stderr -nodes=new", stdout: anyText, stderr: anyText},
+		{
+			name:   "withheld",
+			flags:  "-id=a -stderr -nodes=new,old-[1-2] -only-new -format=group",
+			stdout: old + conf + "3 / 3 …\n",
+			stderr: anyText,
+		},
+	}
+	withFleet(t, func(t *testing.T, p program) { p.check(t, calls...) },
+		printsOnStderr("old-1", "v1\n"), printsOnStderr("old-2", "v1\n"),
+		printsOnStderr("new", "v2\n"), printsOnStderr("quiet", ""))
 }

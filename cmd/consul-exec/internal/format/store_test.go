@@ -15,7 +15,7 @@ func TestStoreReturnsAllOutput(t *testing.T) {
 
 	for _, chunkSize := range []int{1000, blockSize, 2*blockSize + 1} {
 		for _, exitsEarly := range []bool{false, true} {
-			store := newOutputStore()
+			store := newOutputStore(0)
 			for chunk := range slices.Chunk(output, chunkSize) {
 				store.record(consulexec.Event{Type: consulexec.EventOutput, Node: "a", Output: chunk})
 				if exitsEarly {
