@@ -2,6 +2,7 @@ package app
 
 import (
 	"context"
+	"errors"
 	"io"
 	"os"
 	"path/filepath"
@@ -126,4 +127,36 @@ func TestGroupAndDiffCompareStderr(t *testing.T) {
 	withFleet(t, func(t *testing.T, p program) { p.check(t, calls...) },
 		printsOnStderr("old-1", "v1\n"), printsOnStderr("old-2", "v1\n"),
 		printsOnStderr("new", "v2\n"), printsOnStderr("quiet", ""))
+}
+
+// A fullDisk fails every write, even an empty one, as /dev/full does.
+type fullDisk struct{}
+
+func (fullDisk) Write([]byte) (int, error) { return 0, errors.New("no space left on device") }
+
+func TestLostStderrOfANodeFailsTheProgram(t *testing.T) {
+	withFleet(t, func(t *testing.T, p program) {
+		p.stderr = fullDisk{}
+
+		for _, format := range []string{"text", "group", "diff"} {
+			flags := "-stderr -format=" + format
+			p.check(t,
+				call{
+					name:   "the run goes on",
+					flags:  flags + " -nodes=noisy,web-1 -batches=1",
+					status: 1,
+					stdout: "……" + twoCompleted,
+				},
+				call{flags: flags + " -nodes=noisy -only-new -id=" + format, status: 1, stdout: anyText},
+				call{name: "only own messages", flags: flags + " -nodes=web-1 -verbose", stdout: anyText},
+				call{name: "only own messages", flags: flags + " -nodes=fails", status: 2, stdout: anyText},
+			)
+		}
+		p.check(t,
+			call{flags: "-format=raw -nodes=noisy", status: 255, stdout: "conf\n"},
+			call{flags: "-format=raw -nodes=warns", status: 255, stdout: binaryOutput},
+			call{flags: "-format=raw -nodes=web-1 -verbose", stdout: "up\n"},
+			call{flags: "-format=json -nodes=noisy", stdout: anyText},
+		)
+	}, printsOnStderr("noisy", "careful\n"))
 }

@@ -57,6 +57,16 @@ func (s *Screen) AppendOutputLine(text, line []byte) []byte {
 // LogOutput writes each line of a node's output to standard error, after prefix. It escapes control
 // characters as [Screen.Log] does. On a terminal, it treats colours as [Screen.OutputLine] does.
 func (s *Screen) LogOutput(prefix, output string) {
+	s.formatLines(prefix, output, func(lines []byte) { s.LogEscaped(string(lines[:len(lines)-1])) })
+}
+
+// PrintStderrLines is like [Screen.LogOutput], but writes with [Screen.PrintStderr].
+func (s *Screen) PrintStderrLines(prefix, stderr string) {
+	s.formatLines(prefix, stderr, s.PrintStderr)
+}
+
+// formatLines prepares output for standard error, and passes it to write in whole lines.
+func (s *Screen) formatLines(prefix, output string, write func(lines []byte)) {
 	// The output may have millions of lines, so write many at once.
 	const writeSize = 64 << 10
 
@@ -67,13 +77,12 @@ func (s *Screen) LogOutput(prefix, output string) {
 		line, output, _ = strings.Cut(output, "\n")
 		text.WriteString(prefix)
 		text.WriteString(s.stderrLine(line))
+		text.WriteByte('\n')
 
-		if output != "" && text.Len() < writeSize {
-			text.WriteByte('\n')
-			continue
+		if output == "" || text.Len() >= writeSize {
+			write(text.Bytes())
+			text.Reset()
 		}
-		s.LogEscaped(text.String()) // adds the last newline
-		text.Reset()
 	}
 }
 

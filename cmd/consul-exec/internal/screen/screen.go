@@ -86,6 +86,7 @@ type Screen struct {
 	oldestReportAt   time.Time
 	isHolding        bool // see Hold
 	held             []heldText
+	stderrErr        error // see StderrError
 }
 
 // New returns a Screen for the standard output and standard error of this process. The Screen shows
@@ -127,6 +128,33 @@ func (s *Screen) Write(text []byte) (int, error) {
 
 	s.printLocked(text)
 	return len(text), nil
+}
+
+// PrintStderr writes some of a node's standard error to standard error unchanged, and ends any
+// [Screen.Hold]. For errors, see [Screen.StderrError].
+func (s *Screen) PrintStderr(text []byte) {
+	if len(text) == 0 {
+		return // even an empty write can fail
+	}
+	s.Release()
+
+	s.mu.Lock()
+	defer s.mu.Unlock()
+
+	s.flushLocked()
+	s.eraseProgressLocked()
+	if _, err := s.Stderr.Write(text); err != nil {
+		s.stderrErr = err
+	}
+}
+
+// StderrError returns an error if a write of [Screen.PrintStderr] failed. The program's own messages
+// do not count.
+func (s *Screen) StderrError() error {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+
+	return s.stderrErr
 }
 
 // Log writes one line to standard error. It escapes control characters.
