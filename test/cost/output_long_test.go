@@ -40,7 +40,7 @@ func TestOutputBeyondTheTotalIsAnErrorWhateverTheCallbacks(t *testing.T) {
 		loops    bool
 		wantKept int
 	}{
-		{name: "no callback", option: consulexec.WithoutServers(), wantKept: total},
+		{name: "OnAck", option: consulexec.OnAck(func(string) {}), wantKept: total},
 		{name: "OnEvent", option: consulexec.OnEvent(func(consulexec.Event) {}), wantKept: total},
 		{name: "OnOutput", option: consulexec.OnOutput(func(string, []byte) {}), wantKept: total},
 		{name: "OnLine", option: consulexec.OnLine(func(_, _ string) {}), wantKept: total},
