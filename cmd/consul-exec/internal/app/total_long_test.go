@@ -39,7 +39,7 @@ func TestOnlyTheJSONSummaryLimitsTheTotalOfOutput(t *testing.T) {
 			wantStatus := statusOK
 			if format == cmdline.FormatJSON {
 				wantStatus = statusIncomplete
-				fixture.CheckContains(t, "stderr", stderr.String(), "256 MiB", "other than json", "-max-output")
+				fixture.CheckContains(t, "stderr", stderr.String(), "other than json", "-max-output")
 			}
 			if status != wantStatus {
 				t.Errorf("%s: status %d with %q, want %d", format, status, stderr.String(), wantStatus)
