@@ -1,12 +1,14 @@
 package runner
 
 // Each job brings its own runner, so two releases that share a run also share its state directory.
-// testdata/released has the text of a job as an earlier release sends it. If these tests fail, fix the
-// runner and not that text: see "Compatibility" in docs/internals/maintaining.md.
+// testdata/released has the text of a job as each earlier release sends it. If these tests fail, fix the
+// runner and not those texts: see "Compatibility" in docs/internals/maintaining.md.
 
 import (
 	"flag"
+	"fmt"
 	"os"
+	"path/filepath"
 	"regexp"
 	"slices"
 	"strings"
@@ -14,7 +16,38 @@ import (
 	"time"
 )
 
-var renew = flag.Bool("renew", false, "renew testdata/released; only on the commit of a release")
+var freeze = flag.String("freeze", "", "add the runner to testdata/released under this name; only on a release")
+
+// A release is the name of a directory in testdata/released.
+type release string
+
+const (
+	// releaseWithoutWorkspaces runs scripts from /dev/shm, and keeps none of their files.
+	releaseWithoutWorkspaces release = "91b4a3da"
+
+	// releaseThatMovesLeftovers runs scripts from /dev/shm if there is no private place, and then
+	// moves their files to a workspace.
+	releaseThatMovesLeftovers release = "d3a45f1e"
+)
+
+// forEachRelease calls test in a subtest for each earlier release.
+func forEachRelease(t *testing.T, test func(t *testing.T, r release)) {
+	for _, dir := range glob("testdata/released", "*") {
+		name := filepath.Base(dir)
+		t.Run(name, func(t *testing.T) { test(t, release(name)) })
+	}
+}
+
+func (r release) path(name string) string {
+	return filepath.Join("testdata/released", string(r), name)
+}
+
+func (r release) read(t *testing.T, name string) string {
+	t.Helper()
+	text, err := os.ReadFile(r.path(name))
+	must(t, err)
+	return string(text)
+}
 
 // releasedSpec is what the released job starts.
 var releasedSpec = Spec{
@@ -38,43 +71,44 @@ func sendCurrent(a *agent, runID string, action Action) *startedJob {
 	return a.start(jobs[action])
 }
 
-func sendReleased(a *agent, runID string, action Action) *startedJob {
-	return sendReleasedCommand(a, runID, action, releasedSpec.Command)
+func (r release) send(a *agent, runID string, action Action) *startedJob {
+	return r.sendCommand(a, runID, action, releasedSpec.Command)
 }
 
-// sendReleasedCommand is sendReleased with another command, which must not contain a single quote.
-func sendReleasedCommand(a *agent, runID string, action Action, command string) *startedJob {
+// sendCommand is send with another command, which must not contain a single quote.
+func (r release) sendCommand(a *agent, runID string, action Action, command string) *startedJob {
 	values := strings.NewReplacer("@RUN@", runID, "@DISPATCH@", newDispatch(), "@ACTION@", string(action),
 		releasedSpec.Command, command)
 	read := func(name string) string {
-		text, err := os.ReadFile("testdata/released/" + name)
-		must(a.t, err)
-		return a.patcher().Replace(values.Replace(string(text)))
+		return a.patcher().Replace(values.Replace(r.read(a.t, name)))
 	}
 
 	// The text begins with a comment, so the harness does not recognize it, and leaves it as it is.
 	args := []string{a.shell.path, "-c", read("launcher.txt"), "consulexec-" + runID, read("job.txt")}
 	job := a.start(Job{Args: args})
-	job.name = "the released " + string(action) + " job"
+	job.name = "the " + string(action) + " job of " + string(r)
 	job.runID = runID
 	return job
 }
 
-// inBothOrders calls test with either release as the first on a node. The sweeper is that of the first,
-// unless the second replaces it.
+// inBothOrders calls test with each earlier release and the current one, and with either as the first on
+// a node. The sweeper is that of the first, unless the second replaces it.
 func inBothOrders(t *testing.T, test func(a *agent, runID string, first, second sender)) {
-	orders := map[string][2]sender{
-		"upgrade":   {sendReleased, sendCurrent},
-		"downgrade": {sendCurrent, sendReleased},
-	}
-	forEachShell(t, func(t *testing.T, sh shell) {
-		for name, order := range orders {
-			t.Run(name, func(t *testing.T) {
-				a := newAgent(t, sh)
-				test(a, newRunID(), order[0], order[1])
-				a.checkNothingIsLeft()
-			})
+	t.Parallel()
+	forEachRelease(t, func(t *testing.T, r release) {
+		orders := map[string][2]sender{
+			"upgrade":   {r.send, sendCurrent},
+			"downgrade": {sendCurrent, r.send},
 		}
+		forEachShell(t, func(t *testing.T, sh shell) {
+			for name, order := range orders {
+				t.Run(name, func(t *testing.T) {
+					a := newAgent(t, sh)
+					test(a, newRunID(), order[0], order[1])
+					a.checkNothingIsLeft()
+				})
+			}
+		})
 	})
 }
 
@@ -133,15 +167,16 @@ func TestAnotherReleaseStartsAfterARead(t *testing.T) {
 	})
 }
 
-// The released runner keeps the first and the last 32 KiB of standard error, and its client accepts no more.
+// That release keeps the first and the last 32 KiB of standard error, and its client accepts no more.
 func TestAnotherReleaseReportsALongStderr(t *testing.T) {
+	const old = releaseWithoutWorkspaces
 	command := lookPath(t, "seq") + " -f %07.0f 25000 >&2"
 
 	forEachShell(t, func(t *testing.T, sh shell) {
 		t.Run("upgrade", func(t *testing.T) {
 			a := newAgent(t, sh)
 			runID := newRunID()
-			sendReleasedCommand(a, runID, ActionStart, command).checkExit(0, "")
+			old.sendCommand(a, runID, ActionStart, command).checkExit(0, "")
 
 			query := sendCurrent(a, runID, ActionStatus)
 
@@ -154,65 +189,78 @@ func TestAnotherReleaseReportsALongStderr(t *testing.T) {
 			start := a.startCommand(Spec{Command: command, RetainOutput: true, Stderr: true})
 			start.checkExit(0, "")
 
-			sendReleased(a, start.runID, ActionStatus).checkStderr(paddedLines(1, 8192))
+			old.send(a, start.runID, ActionStatus).checkStderr(paddedLines(1, 8192))
 		})
 	})
 }
 
-// sendReleasedScript starts a script with the released runner.
-func sendReleasedScript(a *agent, runID, script string) *startedJob {
-	job := newStartJob(runID, Spec{Command: script})
+// sendScript starts a script with the runner of the release.
+func (r release) sendScript(a *agent, script string) *startedJob {
+	job := newStartJob(newRunID(), Spec{Command: script})
 	params, _ := decodeParameters(job)
-	released, err := os.ReadFile("testdata/released/job.txt")
-	must(a.t, err)
 
-	code := releasedHeader.ReplaceAllString(string(released), "")
-	job.Args[4] = params.assignments() + code
+	job.Args[4] = params.assignments() + releasedHeader.ReplaceAllString(r.read(a.t, "job.txt"), "")
 	return a.start(job)
 }
 
+// releasedHeader matches the comment and the parameters with which job.txt begins.
+var releasedHeader = regexp.MustCompile(`^#.*\n(cx_\w+='.*'\n)*`)
+
 func TestSweeperReplacesTheReleasedOneAndRemovesItsScripts(t *testing.T) {
-	inBothKindsOfPlace(t, func(_ *testing.T, a *agent, store string) {
-		old := sendReleasedScript(a, newRunID(), leavesBackup)
-		old.checkExit(0, "")
-		a.awaitSuspendedSweeper()
+	t.Parallel()
+	forEachRelease(t, func(t *testing.T, r release) {
+		inBothKindsOfPlace(t, func(t *testing.T, a *agent, store string) {
+			old := r.sendScript(a, leavesBackup)
+			wantOld := filesLeftTrailer(store, old.runID)
+			if r == releaseWithoutWorkspaces {
+				wantOld = Trailer{}
+			}
+			old.check("", wantOld)
+			a.awaitSuspendedSweeper()
 
-		job := a.startCommand(Spec{Command: leavesBackup})
+			job := a.startCommand(Spec{Command: leavesBackup})
 
-		job.check("", filesLeftTrailer(store, job.runID))
-		a.startQuery(old.runID, 0).checkExit(0, "")
-		sendReleased(a, job.runID, ActionStatus).checkExit(0, "")
-		a.awaitProcessCount(sweeperProcess+"version=8.*", 0)
-		a.checkNothingIsLeft()
+			want := filesLeftTrailer(store, job.runID)
+			job.check("", want)
+			a.startQuery(old.runID, 0).check("", wantOld)
+			if r == releaseWithoutWorkspaces {
+				want = Trailer{}
+			}
+			r.send(a, job.runID, ActionStatus).check("", want)
+			a.await("only the current sweeper to remain", func() bool {
+				current := a.findProcesses(fmt.Sprint(sweeperProcess, "version=", sweeperVersion))
+				return current != nil && slices.Equal(current, a.findProcesses(sweeperProcess))
+			})
+			a.checkNothingIsLeft()
+		})
 	})
 }
 
 // The sweeper of another agent removes the state directories of finished runs.
 func TestReleasedSweeperLeavesLeftoversAlone(t *testing.T) {
-	inBothKindsOfPlace(t, func(_ *testing.T, a *agent, store string) {
-		job := a.startCommand(Spec{Command: leavesBackup})
-		job.wait()
-		neighbor := a.newNeighbor()
-		neighbor.useSweeperClock()
-		sendReleasedCommand(neighbor, newRunID(), ActionStart, ":").checkExit(0, "")
+	t.Parallel()
+	forEachRelease(t, func(t *testing.T, r release) {
+		inBothKindsOfPlace(t, func(_ *testing.T, a *agent, store string) {
+			job := a.startCommand(Spec{Command: leavesBackup})
+			job.wait()
+			neighbor := a.newNeighbor()
+			neighbor.useSweeperClock()
+			r.sendCommand(neighbor, newRunID(), ActionStart, ":").checkExit(0, "")
 
-		neighbor.sweepAt(0)
-		neighbor.setSweeperClock(time.Hour)
-		a.await("the run to be removed", func() bool { return !exists(a.shm, "*"+job.runID+"*") })
+			neighbor.sweepAt(0)
+			neighbor.setSweeperClock(time.Hour)
+			a.await("the run to be removed", func() bool { return !exists(a.shm, "*"+job.runID+"*") })
 
-		a.checkHasBackup(store, job.runID)
+			a.checkHasBackup(store, job.runID)
+		})
 	})
 }
 
 // The tests above do not cause every marker, such as those of a time limit or a script.
 func TestRunnerStillWritesAllReleasedMarkers(t *testing.T) {
-	if *renew {
-		renewCopy(t, "launcher.txt", launcher)
-		renewCopy(t, "job.txt", readFunctions+program)
+	if *freeze != "" {
+		release(*freeze).freeze(t)
 	}
-
-	released, err := os.ReadFile("testdata/released/job.txt")
-	must(t, err)
 
 	markersOf := func(text string) (names []string) {
 		writes := regexp.MustCompile(`state_(?:put|claim) "?(\w+)`)
@@ -223,25 +271,27 @@ func TestRunnerStillWritesAllReleasedMarkers(t *testing.T) {
 	}
 
 	current := markersOf(readFunctions + program)
-	for _, name := range markersOf(string(released)) {
-		if !slices.Contains(current, name) {
-			t.Errorf("the runner no longer writes the marker %s", name)
+	forEachRelease(t, func(t *testing.T, r release) {
+		for _, name := range markersOf(r.read(t, "job.txt")) {
+			if !slices.Contains(current, name) {
+				t.Errorf("the runner no longer writes the marker %s", name)
+			}
 		}
-	}
+	})
 }
 
-// releasedHeader matches the comment and the parameters with which a file of testdata/released begins.
-var releasedHeader = regexp.MustCompile(`^#.*\n(cx_\w+='.*'\n)*`)
+// freeze saves the current runner as that of a new release.
+func (r release) freeze(t *testing.T) {
+	params, _ := decodeParameters(newStartJob(newRunID(), releasedSpec))
+	params[paramRunID] = "@RUN@"
+	params[paramAction] = "@ACTION@"
+	params[paramDispatch] = "@DISPATCH@"
 
-// renewCopy replaces the code in a file of testdata/released, and keeps its comment and parameters.
-func renewCopy(t *testing.T, name, code string) {
-	path := "testdata/released/" + name
-	old, err := os.ReadFile(path)
-	must(t, err)
-
-	header := releasedHeader.FindString(string(old))
-	if header == "" {
-		t.Fatalf("%s does not begin with its comment, want that first and then any parameters", path)
+	must(t, os.Mkdir(r.path(""), 0o755))
+	save := func(name, what, text string) {
+		comment := "# The " + what + " as it was released. See ../../../released_linux_test.go.\n"
+		must(t, os.WriteFile(r.path(name), []byte(comment+text), 0o644))
 	}
-	must(t, os.WriteFile(path, []byte(header+strings.TrimSuffix(code, "\n")+"\n"), 0o644))
+	save("launcher.txt", "launcher", launcher)
+	save("job.txt", "runner", params.assignments()+readFunctions+program)
 }
