@@ -40,7 +40,7 @@ func (a *agent) suspendSweeper() {
 	// Workspaces expire by their time of modification.
 	a.insertBefore(sweeperAfterUptime, fmt.Sprintf(`
 		if [ -e %s ]; then
-			for kept in "$cx_tmp"/.*.work/kept %s/.*.work/kept %s/.*.work/kept; do
+			for kept in "$cx_tmp"/.*.work/kept "$cx_shm"/.*.work/kept %s/.*.work/kept %s/.*.work/kept; do
 				[ ! -e "$kept" ] || touch -t 200001010000 "${kept%%/*}"
 			done
 			round=$((round + 1))

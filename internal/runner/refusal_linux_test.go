@@ -133,7 +133,7 @@ func TestRefusedScriptIsRemoved(t *testing.T) {
 		job := a.startCommand(Spec{Command: "#!/bin/sh\necho secret"})
 
 		job.checkRefused("")
-		if exists(a.shm, scriptDirName(job.runID)) {
+		if exists(a.workspace(job.runID), "") {
 			t.Fatalf("the script is still at %s, want it removed", a.scriptPath(job.runID))
 		}
 		a.checkNothingIsLeft()

@@ -12,6 +12,7 @@ import (
 	"regexp"
 	"slices"
 	"strings"
+	"syscall"
 	"testing"
 	"time"
 )
@@ -227,12 +228,87 @@ func TestSweeperReplacesTheReleasedOneAndRemovesItsScripts(t *testing.T) {
 				want = Trailer{}
 			}
 			r.send(a, job.runID, ActionStatus).check("", want)
-			a.await("only the current sweeper to remain", func() bool {
-				current := a.findProcesses(fmt.Sprint(sweeperProcess, "version=", sweeperVersion))
-				return current != nil && slices.Equal(current, a.findProcesses(sweeperProcess))
-			})
+			a.awaitCurrentSweeper()
 			a.checkNothingIsLeft()
 		})
+	})
+}
+
+// Without a private place, both releases run a script from /dev/shm, and in the state directory if the
+// usual name is taken.
+func TestSweeperRemovesAReleasedScriptOnlyAfterItHasEnded(t *testing.T) {
+	t.Parallel()
+	forEachRelease(t, func(t *testing.T, r release) {
+		forEachShell(t, func(t *testing.T, sh shell) {
+			for _, dirs := range []string{"*.d", "*/script.d"} {
+				a := newAgent(t, sh, shellIsSh)
+				a.useSweeperClock()
+				old := a.clone()
+				if dirs == "*/script.d" {
+					old.patches[`[ $# = 1 ] && (exec_mkdir_private "$cx_stem.d")`] = "false"
+				}
+				job := r.sendScript(old, "#!/bin/sh\n"+endlessCommand)
+				a.awaitReady()
+				a.startCommand(Spec{Command: ":"}).checkExit(0, "")
+				a.awaitCurrentSweeper()
+
+				a.sweepAt(0)
+				a.sweepAt(time.Hour)
+				onlyMatch(t, a.shm, dirs+"/run/bin/script-*")
+
+				a.startKill(job.runID).check("", Trailer{Status: statusSIGTERM, Killed: true})
+				a.sweepAt(time.Hour)
+				a.setSweeperClock(2 * time.Hour)
+				a.checkNothingIsLeft()
+			}
+		})
+	})
+}
+
+// The supervisor is killed before it can move the files. Its own sweeper would have done that.
+func TestSweeperKeepsLeftoversThatAReleaseHasNotMoved(t *testing.T) {
+	forEachShell(t, func(t *testing.T, sh shell) {
+		a := newAgent(t, sh)
+		a.useSweeperClock()
+		old := releaseThatMovesLeftovers.sendScript(a, leavesBackup+pausingCommand)
+		a.awaitReady()
+		a.startCommand(Spec{Command: ":"}).checkExit(0, "")
+		a.awaitCurrentSweeper()
+		old.signal(syscall.SIGKILL)
+		a.letContinue()
+		old.wait()
+
+		a.sweepAt(0)
+		a.sweepAt(time.Hour)
+
+		if got := onlyMatch(t, a.shm, "*.d/run/bin/*"); filepath.Base(got) != "backup.sql" {
+			t.Errorf("the script's directory has %s, want the backup", got)
+		}
+		setAge(t, onlyMatch(t, a.shm, stateDirPattern(old.runID)), 25*time.Hour)
+		a.checkNothingIsLeft()
+	})
+}
+
+func TestQueryReportsLeftoversThatAReleaseCouldNotMove(t *testing.T) {
+	forEachShell(t, func(t *testing.T, sh shell) {
+		a := newAgent(t, sh)
+		old := releaseThatMovesLeftovers.sendScript(a.withBrokenUtility("cp"), leavesBackup)
+		old.wait()
+		a.awaitSuspendedSweeper()
+
+		dir := onlyMatch(t, a.shm, "*.d/run/bin")
+		a.startQuery(old.runID, 0).check("", Trailer{FilesLeft: true, FilesUnsaved: true, FilesDir: dir})
+		a.awaitCurrentSweeper()
+		a.checkNothingIsLeft()
+	})
+}
+
+// awaitCurrentSweeper waits until the current sweeper has replaced that of an earlier release.
+func (a *agent) awaitCurrentSweeper() {
+	a.t.Helper()
+	a.await("only the current sweeper to remain", func() bool {
+		current := a.findProcesses(fmt.Sprint(sweeperProcess, "version=", sweeperVersion))
+		return current != nil && slices.Equal(current, a.findProcesses(sweeperProcess))
 	})
 }
 
@@ -273,7 +349,8 @@ func TestRunnerStillWritesAllReleasedMarkers(t *testing.T) {
 	current := markersOf(readFunctions + program)
 	forEachRelease(t, func(t *testing.T, r release) {
 		for _, name := range markersOf(r.read(t, "job.txt")) {
-			if !slices.Contains(current, name) {
+			// No script needs that flag any more. A query still reports it.
+			if name != "files_unsaved" && !slices.Contains(current, name) {
 				t.Errorf("the runner no longer writes the marker %s", name)
 			}
 		}

@@ -36,7 +36,7 @@ func Workspaces() []string {
 	stateDir, _, _ := strings.Cut(os.Getenv("STATE_DIRECTORY"), ":")
 	cacheDir, _, _ := strings.Cut(os.Getenv("CACHE_DIRECTORY"), ":")
 	home := os.Getenv("HOME")
-	places := []string{"/var/tmp", "/var/lib", "/var/cache", "/root", stateDir, cacheDir, home, "."}
+	places := []string{"/var/lib", "/var/cache", "/root", stateDir, cacheDir, home, ".", "/var/tmp", "/dev/shm"}
 
 	var paths []string
 	for _, place := range places {

@@ -3,6 +3,7 @@ package runner
 // These tests are about private places for scripts, and the files that scripts leave (workspace.sh).
 
 import (
+	"fmt"
 	"os"
 	"path/filepath"
 	"strings"
@@ -35,7 +36,7 @@ func (a *agent) usePrivateVarLib() {
 }
 
 // inBothKindsOfPlace calls test with an agent that has a private place, and with one that has none.
-// store is the place in which the agent keeps leftovers.
+// store is the place of the agent's workspaces.
 func inBothKindsOfPlace(t *testing.T, test func(t *testing.T, a *agent, store string)) {
 	forEachShell(t, func(t *testing.T, sh shell) {
 		t.Run("private", func(t *testing.T) {
@@ -115,7 +116,7 @@ func TestScriptForNodeRunsOnlyFromAPrivatePlace(t *testing.T) {
 		node := writeFile(t, a.root, "node", "#!/bin/sh\necho x >>ran")
 
 		refused := a.startCommand(Spec{Command: "#!" + node})
-		refused.checkRefused("the script's interpreter would load code that other users put in " + a.shm +
+		refused.checkRefused("the script's interpreter would load code that other users put in " + a.varTmp +
 			": give the agent a private TMPDIR")
 		a.checkHasNotRun()
 		a.checkNothingIsLeft()
@@ -196,9 +197,6 @@ func TestLeftoversStayForADay(t *testing.T) {
 
 		job.check("", filesLeftTrailer(store, job.runID))
 		a.startQuery(job.runID, 0).check("", filesLeftTrailer(store, job.runID))
-		if exists(a.shm, "*/run/bin/backup.sql") {
-			t.Error("the backup is in /dev/shm, want it only on a disk")
-		}
 
 		a.sweepAt(0)
 		setAge(t, workspace, 23*time.Hour)
@@ -216,11 +214,11 @@ func TestLeftoversStayForADay(t *testing.T) {
 
 func TestLeftoversOfEveryKindAreReported(t *testing.T) {
 	commands := map[string]string{ // with the directory to report, below script.d
-		": >.hidden":                  "/run/bin",
-		"mkdir -p bin/a; : >bin/a/b":  "/run/bin",
-		"ln -s /no/such link":         "/run/bin",
-		"mkfifo pipe; chmod -R a-w .": "/run/bin",
-		": >../../above":              "",
+		"echo >.hidden":                 "/run/bin",
+		"mkdir -p bin/a; echo >bin/a/b": "/run/bin",
+		"ln -s /no/such link":           "/run/bin",
+		"echo >a; chmod -R a-w .":       "/run/bin",
+		": >lock; echo >../../above":    "",
 	}
 	inBothKindsOfPlace(t, func(_ *testing.T, a *agent, store string) {
 		for command, dir := range commands {
@@ -230,6 +228,40 @@ func TestLeftoversOfEveryKindAreReported(t *testing.T) {
 			job.check("", Trailer{Status: 3, FilesLeft: true, FilesDir: wantDir})
 		}
 		a.checkNothingIsLeft()
+	})
+}
+
+func TestEmptyFilesAreNoLeftovers(t *testing.T) {
+	const script = "#!/bin/sh\n" + `: >"$0.lock"; mkfifo "$0.pipe"; mkdir "$0.d"; : >"$0.d/log"`
+
+	inBothKindsOfPlace(t, func(_ *testing.T, a *agent, store string) {
+		a.useSweeperClock()
+		job := a.startCommand(Spec{Command: script})
+
+		job.checkExit(0, "")
+		a.startQuery(job.runID, 0).checkExit(0, "")
+		a.await("the workspace to be removed", func() bool { return !exists(store, "*") })
+	})
+}
+
+// A script writes a file beside itself, and starts a worker that reads the file later.
+func TestLeftoversStayWhereABackgroundProcessExpectsThem(t *testing.T) {
+	script := leavesBackup + `
+		nohup sh -c '` + shellWait("[ -e continue ]") + `; cat "$0" >seen; : >ready' "${0%/*}/backup.sql" \
+			>/dev/null 2>&1 &`
+
+	inBothKindsOfPlace(t, func(t *testing.T, a *agent, _ string) {
+		a.useSweeperClock()
+		a.startCommand(Spec{Command: script}).wait()
+		a.sweepAt(0)
+		a.sweepAt(time.Hour)
+
+		a.letContinue()
+		a.awaitReady()
+
+		if got, _ := os.ReadFile(a.dir + "/seen"); string(got) != "data\n" {
+			t.Errorf("the worker has read %q, want the script's data", got)
+		}
 	})
 }
 
@@ -253,36 +285,81 @@ func TestLeftoversOfAKilledSupervisorAreKept(t *testing.T) {
 	})
 }
 
-func TestLeftoversLeaveAPrivatePlaceThatIsInMemory(t *testing.T) {
+// remount gives a place a file system of a kind: "disk" leaves it as it is, and the others are "noexec",
+// "memory" and "full". The place keeps its mode.
+func (a *agent) remount(place, kind string) {
+	a.t.Helper()
+	info, err := os.Stat(place)
+	must(a.t, err)
+
+	switch kind {
+	case "memory":
+		a.mountTmpfs(place, 0, "")
+	case "full":
+		a.mountSmallDisk(place, "nr_inodes=1")
+	case "noexec":
+		if err := syscall.Mount(place, place, "", syscall.MS_BIND, ""); err != nil {
+			testenv.Unavailable(a.t, "mounting a disk needs root with CAP_SYS_ADMIN: %v", err)
+		}
+		a.t.Cleanup(func() { syscall.Unmount(place, syscall.MNT_DETACH) })
+		must(a.t, syscall.Mount("", place, "", syscall.MS_REMOUNT|syscall.MS_BIND|syscall.MS_NOEXEC, ""))
+	}
+	must(a.t, os.Chmod(place, info.Mode()))
+}
+
+func TestScriptRunsFromTheBestFileSystem(t *testing.T) {
+	const script = leavesBackup + `[ "$1" ] || "$0" again 2>/dev/null`
+
+	// "lib" and "home" are private if they are listed. The shared places are on a disk unless they are listed.
+	tests := []struct {
+		kinds      map[string]string
+		want       string
+		wantStatus int
+	}{
+		{kinds: map[string]string{"lib": "noexec", "home": "disk"}, want: "home"},
+		{kinds: map[string]string{"lib": "memory", "home": "disk"}, want: "home"},
+		{kinds: map[string]string{"lib": "noexec", "home": "memory"}, want: "home"},
+		{kinds: map[string]string{"lib": "memory"}, want: "lib"},
+		{kinds: map[string]string{"lib": "noexec"}, want: "lib", wantStatus: 126},
+		{kinds: map[string]string{"var": "noexec"}, want: "tmp"},
+		{kinds: map[string]string{"var": "memory"}, want: "tmp"},
+		{kinds: map[string]string{"var": "full"}, want: "tmp"},
+		{kinds: map[string]string{"var": "noexec", "tmp": "noexec", "shm": "memory"}, want: "shm"},
+	}
 	forEachShell(t, func(t *testing.T, sh shell) {
-		a := newAgent(t, sh)
 		var disk syscall.Statfs_t
-		must(t, syscall.Statfs(a.varTmp, &disk))
+		must(t, syscall.Statfs(os.TempDir(), &disk))
 		const tmpfsMagic = 0x01021994
 		if disk.Type == tmpfsMagic {
 			testenv.Unavailable(t, "the temporary directory is not on a disk")
 		}
-		a.usePrivateVarLib()
-		a.mountTmpfs(a.varLib, 0, "mode=755")
 
-		job := a.startCommand(Spec{Command: leavesBackup})
+		for _, test := range tests {
+			t.Run(fmt.Sprint(test.kinds), func(t *testing.T) {
+				a := newAgent(t, sh)
+				a.trustDirectoriesAboveRoot()
+				home := a.makeDir("home")
+				a.setenv("HOME", home)
+				places := map[string]string{"lib": a.varLib, "home": home, "var": a.varTmp, "tmp": a.tmp, "shm": a.shm}
+				for name, kind := range test.kinds {
+					if name == "lib" || name == "home" {
+						must(t, os.Chmod(places[name], 0o755))
+					}
+					a.remount(places[name], kind)
+				}
 
-		job.check("", filesLeftTrailer(a.varTmp, job.runID))
-		a.checkHasBackup(a.varTmp, job.runID)
-		a.checkNothingIsLeft()
-	})
-}
+				job := a.startCommand(Spec{Command: script})
 
-func TestLeftoversThatCannotBeMovedAreReportedAsSuch(t *testing.T) {
-	forEachShell(t, func(t *testing.T, sh shell) {
-		a := newAgent(t, sh)
-		a.patch(`cp -a "$1"`, `false "$1"`)
-
-		job := a.startCommand(Spec{Command: leavesBackup})
-
-		wantDir := filepath.Dir(a.scriptPath(job.runID))
-		job.check("", Trailer{FilesLeft: true, FilesUnsaved: true, FilesDir: wantDir})
-		a.checkNothingIsLeft()
+				place := places[test.want]
+				want := filesLeftTrailer(place, job.runID)
+				want.Status = test.wantStatus
+				job.check("", want)
+				a.checkHasBackup(place, job.runID)
+				a.awaitSuspendedSweeper()
+				setAge(t, workspaceIn(place, job.runID), 25*time.Hour)
+				a.checkNothingIsLeft()
+			})
+		}
 	})
 }
 

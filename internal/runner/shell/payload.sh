@@ -34,18 +34,16 @@ unpack_payload() {
 
 # choose_payload_place: chooses where to unpack the payload. That is TMPDIR if TMPDIR is private
 # or /dev/shm is unusable. Otherwise it is /dev/shm, because commands are less likely to empty that.
-# Reads: cx_real_place, cx_shm, cx_shm_state, cx_tmp, cx_tmp_state
-# Sets: cx_payload_place, cx_payload_state
+# Reads: cx_shm, cx_shm_state, cx_tmp, cx_tmp_state
+# Sets: cx_payload_state
 choose_payload_place() {
 	is_private_place "$cx_tmp"
 	cx_privacy=$?
 	[ "$cx_privacy" -le 1 ] || refuse
 
 	if [ "$cx_privacy" = 1 ] && is_same_file "$cx_shm_state/.." "$cx_shm"; then
-		cx_payload_place=$cx_shm
 		cx_payload_state=$cx_shm_state
 	else
-		cx_payload_place=$cx_real_place
 		cx_payload_state=$cx_tmp_state
 	fi
 }
