@@ -31,12 +31,18 @@ func startHosts(t *testing.T, hosts ...host) *devcluster.Cluster {
 	return startCluster(t, devcluster.Config{Nodes: nodes})
 }
 
+// withOwnVarTmp is a part of host.setup. It gives the agent a /var/tmp that no other agent has.
+const withOwnVarTmp = `
+	mkdir -p -m 1777 vartmp
+	mount --bind vartmp /var/tmp
+`
+
 // The interpreter stands in for Node.js, which looks for node_modules in each directory above the script.
 func TestScriptForNodeLoadsNoModuleOfAnotherUser(t *testing.T) {
-	const withPlantedModule = `
-		mount -t tmpfs tmpfs /dev/shm
-		mkdir /dev/shm/node_modules
-		mount -t tmpfs -o mode=755 tmpfs /var/lib
+	const withPlantedModule = withOwnVarTmp + `
+		mkdir vartmp/node_modules
+		mkdir -p lib
+		mount --bind lib /var/lib
 		cat >/var/lib/node <<'END'
 #!/bin/sh
 dir=$1
@@ -73,8 +79,8 @@ END
 	}
 }
 
-func TestFilesThatAScriptLeavesAreKeptOutsideSharedMemory(t *testing.T) {
-	const script = "#!/bin/sh\n" + `cd "$(dirname "$0")" && echo data >backup.sql`
+func TestFilesThatAScriptLeavesStayWhereTheyAre(t *testing.T) {
+	const script = "#!/bin/sh\n" + `cd "$(dirname "$0")" && echo data >backup.sql && pwd`
 	cluster := startHosts(t,
 		host{name: "root"},
 		host{name: "homeless", setup: asUser + "export HOME=/nonexistent"})
@@ -83,10 +89,11 @@ func TestFilesThatAScriptLeavesAreKeptOutsideSharedMemory(t *testing.T) {
 
 	checkFinished(t, err)
 	checkErrorText(t, result.Err(), "2 of 2 nodes succeeded, but with a problem")
+	checkErrorText(t, result.Err(), "); the files stay there for only a day: have the script write them")
 	place := regexp.MustCompile(`left files in (/(var|tmp)/\S+), which stay there for only a day`)
 	for _, n := range result.Nodes {
 		match := place.FindStringSubmatch(fmt.Sprint(n.Err))
-		if match == nil {
+		if match == nil || string(n.Output) != match[1]+"\n" {
 			t.Fatalf("wrong result of %s\n got: %s\nwant: %s", n.Node, describeNode(n), place)
 		}
 		if data, err := os.ReadFile(match[1] + "/backup.sql"); string(data) != "data\n" {
@@ -95,7 +102,28 @@ func TestFilesThatAScriptLeavesAreKeptOutsideSharedMemory(t *testing.T) {
 	}
 }
 
-// Each host has a /dev/shm of its own, as separate machines have, and a planted file in it.
+func TestScriptCallsItselfAndLeavesALockIfVarIsNoexec(t *testing.T) {
+	const script = "#!/bin/sh\n" + `: >"$0.lock"; [ "$1" ] || exec "$0" again; echo "$1"`
+	const withNoexecVar = `
+		mount --bind /var /var
+		mount -o remount,bind,noexec /var
+	`
+	cluster := startHosts(t,
+		host{name: "root", setup: withNoexecVar},
+		host{name: "homeless", setup: withNoexecVar + asUser + "export HOME=/nonexistent"})
+
+	result, err := runRecorded(t, cluster.Client("root"), script, longAckTimeout)
+
+	checkFinished(t, err)
+	checkNodeCount(t, result, 2)
+	for _, n := range result.Nodes {
+		if n.Err != nil || string(n.Output) != "again\n" {
+			t.Errorf("wrong result of %s\n got: %s\nwant: success, and the output again", n.Node, describeNode(n))
+		}
+	}
+}
+
+// Each host has a /var/tmp of its own, as separate machines have, and a planted file in it.
 func TestScriptBecomesRootBySudoAndFailsAlikeOnAllMachines(t *testing.T) {
 	const script = `#!/bin/sh
 		[ "$(id -u)" = 0 ] || exec sudo -n "$0" "$@"
@@ -104,10 +132,9 @@ func TestScriptBecomesRootBySudoAndFailsAlikeOnAllMachines(t *testing.T) {
 		done
 		echo "$0: no such release: $1"
 		exit 3`
-	const withPlantedFile = `
+	const withPlantedFile = withOwnVarTmp + `
 		command -v sudo
-		mount -t tmpfs tmpfs /dev/shm
-		echo 'echo planted' >/dev/shm/.env
+		echo 'echo planted' >/var/tmp/.env
 	`
 	cluster := startHosts(t,
 		host{name: "user-1", setup: withPlantedFile + asUser},
@@ -117,7 +144,7 @@ func TestScriptBecomesRootBySudoAndFailsAlikeOnAllMachines(t *testing.T) {
 
 	checkFinished(t, err)
 	checkNodeCount(t, result, 2)
-	message := regexp.MustCompile(`^/dev/shm/\S+: no such release: 57\n$`)
+	message := regexp.MustCompile(`^/var/tmp/\S+: no such release: 57\n$`)
 	for _, n := range result.Nodes {
 		if n.ExitCode != 3 || !message.Match(n.Output) {
 			t.Errorf("wrong result of %s\n got: %s\nwant: status 3, and only the script's message",
