@@ -24,9 +24,10 @@ func TestSummaryGivesTheAdviceOnLeftoversOnceAndWhole(t *testing.T) {
 
 			got := strings.Join(tally.Summary(), "; ")
 
-			isWhole := strings.HasSuffix(got, "elsewhere, or remove them") && !strings.Contains(got, "…")
-			if !isWhole || strings.Count(got, "only a day") != 1 || !strings.Contains(got, "/var/lib"+workspace) {
-				t.Errorf("%d nodes %s: got %q, want whole paths, and the advice once at the end", count, state, got)
+			hasPaths := strings.Contains(got, places[0]+workspace) && !strings.Contains(got, "…")
+			hasAdvice := strings.HasSuffix(got, "or remove them") && strings.Count(got, "only a day") == 1
+			if !hasPaths || !hasAdvice {
+				t.Errorf("%d nodes %s: got %q, want whole paths, and then the advice", count, state, got)
 			}
 		}
 	}

@@ -17,7 +17,7 @@ import (
 	"time"
 )
 
-var freeze = flag.String("freeze", "", "add the runner to testdata/released under this name; only on a release")
+var freeze = flag.String("freeze", "", "add the runner to testdata/released under this name")
 
 // A release is the name of a directory in testdata/released.
 type release string

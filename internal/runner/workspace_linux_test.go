@@ -310,7 +310,7 @@ func (a *agent) remount(place, kind string) {
 func TestScriptRunsFromTheBestFileSystem(t *testing.T) {
 	const script = leavesBackup + `[ "$1" ] || "$0" again 2>/dev/null`
 
-	// "lib" and "home" are private if they are listed. The shared places are on a disk unless they are listed.
+	// "lib" and "home" are private if they are listed. The shared places are on a disk by default.
 	tests := []struct {
 		kinds      map[string]string
 		want       string
@@ -340,7 +340,9 @@ func TestScriptRunsFromTheBestFileSystem(t *testing.T) {
 				a.trustDirectoriesAboveRoot()
 				home := a.makeDir("home")
 				a.setenv("HOME", home)
-				places := map[string]string{"lib": a.varLib, "home": home, "var": a.varTmp, "tmp": a.tmp, "shm": a.shm}
+				places := map[string]string{
+					"lib": a.varLib, "home": home, "var": a.varTmp, "tmp": a.tmp, "shm": a.shm,
+				}
 				for name, kind := range test.kinds {
 					if name == "lib" || name == "home" {
 						must(t, os.Chmod(places[name], 0o755))

@@ -118,7 +118,7 @@ func TestScriptCallsItselfAndLeavesALockIfVarIsNoexec(t *testing.T) {
 	checkNodeCount(t, result, 2)
 	for _, n := range result.Nodes {
 		if n.Err != nil || string(n.Output) != "again\n" {
-			t.Errorf("wrong result of %s\n got: %s\nwant: success, and the output again", n.Node, describeNode(n))
+			t.Errorf("wrong result of %s\n got: %s\nwant: no error, and again", n.Node, describeNode(n))
 		}
 	}
 }
