@@ -36,7 +36,10 @@ func Workspaces() []string {
 	stateDir, _, _ := strings.Cut(os.Getenv("STATE_DIRECTORY"), ":")
 	cacheDir, _, _ := strings.Cut(os.Getenv("CACHE_DIRECTORY"), ":")
 	home := os.Getenv("HOME")
-	places := []string{"/var/lib", "/var/cache", "/root", stateDir, cacheDir, home, ".", "/var/tmp", "/dev/shm"}
+	places := []string{
+		"/var/lib", "/var/cache", "/root", stateDir, cacheDir, home, ".", // may be private
+		"/var/tmp", "/dev/shm",
+	}
 
 	var paths []string
 	for _, place := range places {
