@@ -53,14 +53,17 @@ echo "$1"
 END
 		chmod 755 /var/lib/node
 	`
+	const asUserWithoutVarLib = asUser + `
+		chown 0 /var/lib
+	`
 	const withHome = `
 		export HOME=/var/lib/consul
 		install -d -o $u $HOME
 	`
 	cluster := startHosts(t,
 		host{name: "root", setup: withPlantedModule},
-		host{name: "home", setup: withPlantedModule + asUser + withHome},
-		host{name: "homeless", setup: withPlantedModule + asUser + "export HOME=/nonexistent"})
+		host{name: "home", setup: withPlantedModule + asUserWithoutVarLib + withHome},
+		host{name: "homeless", setup: withPlantedModule + asUserWithoutVarLib + "export HOME=/nonexistent"})
 
 	result, err := runRecorded(t, cluster.Client("root"), "#!/var/lib/node\n", longAckTimeout)
 
