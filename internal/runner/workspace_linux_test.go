@@ -286,22 +286,28 @@ func TestLeftoversOfAKilledSupervisorAreKept(t *testing.T) {
 }
 
 // remount gives a place a file system of a kind: "disk" leaves it as it is, and the others are "noexec",
-// "memory" and "full". The place keeps its mode.
+// "memory", "full" and "PrivateTmp". The place keeps its mode.
 func (a *agent) remount(place, kind string) {
 	a.t.Helper()
 	info, err := os.Stat(place)
 	must(a.t, err)
+
+	bind := func(source string) {
+		if err := syscall.Mount(source, place, "", syscall.MS_BIND, ""); err != nil {
+			testenv.Unavailable(a.t, "mounting a disk needs root with CAP_SYS_ADMIN: %v", err)
+		}
+		a.t.Cleanup(func() { syscall.Unmount(place, syscall.MNT_DETACH) })
+	}
 
 	switch kind {
 	case "memory":
 		a.mountTmpfs(place, 0, "")
 	case "full":
 		a.mountSmallDisk(place, "nr_inodes=1")
+	case "PrivateTmp":
+		bind(a.makeDir("systemd-private-"))
 	case "noexec":
-		if err := syscall.Mount(place, place, "", syscall.MS_BIND, ""); err != nil {
-			testenv.Unavailable(a.t, "mounting a disk needs root with CAP_SYS_ADMIN: %v", err)
-		}
-		a.t.Cleanup(func() { syscall.Unmount(place, syscall.MNT_DETACH) })
+		bind(place)
 		must(a.t, syscall.Mount("", place, "", syscall.MS_REMOUNT|syscall.MS_BIND|syscall.MS_NOEXEC, ""))
 	}
 	must(a.t, os.Chmod(place, info.Mode()))
@@ -325,6 +331,12 @@ func TestScriptRunsFromTheBestFileSystem(t *testing.T) {
 		{kinds: map[string]string{"var": "memory"}, want: "tmp"},
 		{kinds: map[string]string{"var": "full"}, want: "tmp"},
 		{kinds: map[string]string{"var": "noexec", "tmp": "noexec", "shm": "memory"}, want: "shm"},
+		{kinds: map[string]string{"var": "PrivateTmp", "tmp": "PrivateTmp", "shm": "memory"}, want: "shm"},
+		{
+			kinds:      map[string]string{"var": "PrivateTmp", "tmp": "PrivateTmp", "shm": "noexec"},
+			want:       "shm",
+			wantStatus: 126,
+		},
 	}
 	forEachShell(t, func(t *testing.T, sh shell) {
 		var disk syscall.Statfs_t
