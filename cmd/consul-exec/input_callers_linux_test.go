@@ -57,7 +57,8 @@ func newCaller(t *testing.T, cluster *exectest.Server, shell, script string) *ex
 
 	cmd := exec.CommandContext(t.Context(), shellPath, "caller")
 	cmd.Dir = dir
-	cmd.Env = append(program.Env, "SHELL="+shellPath, "PATH="+dir+":"+os.Getenv("PATH"), "HOME="+dir)
+	cmd.Env = program.Env
+	cmd.Env = append(cmd.Env, "SHELL="+shellPath, "PATH="+dir+":"+os.Getenv("PATH"), "HOME="+dir)
 	detachFromTerminal(cmd)
 	return cmd
 }

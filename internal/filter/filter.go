@@ -217,14 +217,13 @@ func (f Filter) rewrite(replace func(term) string) string {
 // and against that node otherwise. It avoids parentheses, each level of which triples the time that
 // Consul takes.
 func (t term) forConsul(selectsMissing bool) string {
-	switch {
-	case selectsMissing == t.selectsMissing:
+	if selectsMissing == t.selectsMissing {
 		return t.text
-	case selectsMissing == t.isInverted:
-		return t.guarded(selectsMissing) // "and" binds more tightly than anything around the term
-	default:
-		return t.enclose(t.guarded(selectsMissing))
 	}
+	if usesAnd := selectsMissing == t.isInverted; usesAnd {
+		return t.guarded(selectsMissing) // "and" binds more tightly than anything around the term
+	}
+	return t.enclose(t.guarded(selectsMissing))
 }
 
 // guarded returns the term behind a test for its key, which decides for the nodes without the key.

@@ -54,7 +54,10 @@ func TestGuards(t *testing.T) {
 		{expression: `Meta.not == not`},
 		{expression: `not in Meta.a`},
 		{expression: `Node == not and Meta.a != x`, certain: `Node == not and "a" in Meta and Meta.a != x`},
-		{expression: "Node == `\\` or (Meta.a != x)", certain: "Node == `\\` or (\"a\" in Meta and Meta.a != x)"},
+		{
+			expression: "Node == `\\` or (Meta.a != x)",
+			certain:    "Node == `\\` or (\"a\" in Meta and Meta.a != x)",
+		},
 
 		// Syntax errors.
 		{expression: `Meta.a !=`},

@@ -210,7 +210,7 @@ var releasedHeader = regexp.MustCompile(`^#.*\n(cx_\w+='.*'\n)*`)
 func TestSweeperReplacesTheReleasedOneAndRemovesItsScripts(t *testing.T) {
 	t.Parallel()
 	forEachRelease(t, func(t *testing.T, r release) {
-		inBothKindsOfPlace(t, func(t *testing.T, a *agent, store string) {
+		inBothKindsOfPlace(t, func(_ *testing.T, a *agent, store string) {
 			old := r.sendScript(a, leavesBackup)
 			wantOld := filesLeftTrailer(store, old.runID)
 			if r == releaseWithoutWorkspaces {

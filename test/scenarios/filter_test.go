@@ -75,14 +75,14 @@ func TestNegativeFilterIsRefusedForANodeThatLacksItsKey(t *testing.T) {
 		refused("although one node would be enough", webFleet(2), consulexec.WithMaxNodes(1)),
 		refused("although nodes that are down may be left out", webFleet(2), consulexec.WithoutDown()),
 		refused("the node is down", secondIsDown),
-		refused("the node is named, and lacks the service", secondLacksWeb, web, consulexec.WithNodes("n01", "n02")),
+		refused("it is named, but has no service", secondLacksWeb, web, consulexec.WithNodes("n01", "n02")),
 
 		accepted("the node is excluded", webFleet(2), consulexec.WithoutNodes("n02")),
 		accepted("the node is not named", webFleet(2), consulexec.WithNodes("n01")),
 		accepted("the node lacks the service", secondLacksWeb, web),
 		accepted("the node lacks the instance", secondLacksWeb, consulexec.WithServiceIDRegexp("web")),
 		accepted("the node is left out as down", secondIsDown, consulexec.WithoutDown()),
-		accepted("a deploy leaves it out as down", secondIsDown, consulexec.WithoutDown(), withID, inOneGroup),
+		accepted("a deploy leaves it out", secondIsDown, consulexec.WithoutDown(), withID, inOneGroup),
 	})
 }
 
@@ -131,7 +131,8 @@ func TestFilterOnMetadataSelectsNoAgentThatHasNotSynced(t *testing.T) {
 
 				checkNoError(t, err)
 				checkStates(t, result, test.wantStates)
-				checkFlag(t, "whether a warning names n02", strings.Contains(warnings, "n02"), test.wantWarning)
+				isNamed := strings.Contains(warnings, "n02")
+				checkFlag(t, "whether a warning names n02", isNamed, test.wantWarning)
 			})
 		})
 	}
@@ -407,7 +408,8 @@ func TestRandomFiltersFollowThreeValuedLogic(t *testing.T) {
 
 	withCluster(t, nodes, func(t *testing.T, c *cluster) {
 		targetsOf := func(filter string) (string, error) {
-			alive, _, err := newExec(t, c.client(), onFleet, consulexec.WithFilter(filter)).Targets(t.Context())
+			e := newExec(t, c.client(), onFleet, consulexec.WithFilter(filter))
+			alive, _, err := e.Targets(t.Context())
 			return strings.Join(alive, " "), err
 		}
 		check := func(filter, want string) {
