@@ -31,9 +31,20 @@ var errLateInput = errors.New("standard input got data during the run, but " + i
 // storesInputPattern matches a command that evidently stores its input. It recognizes the worst
 // mistakes where the input only looks inherited: in a shell function, or in a here-document of dash.
 var storesInputPattern = regexp.MustCompile(
-	`^(([^|<]|\|\|)*[^|<\w.-])?` + // no pipe or < before it
-		`(cat( +-)? *>[^&<]|tee +[^ ;&|<]|crontab( +-u *\w+)? +-\B|/dev/stdin\b)` +
-		`[^<;|\n]*($|[;|\n]|&&)`) // nor a < after it, as in "cat >FILE <<END"
+	`^(` + noInput + `/dev/stdin\b|` +
+		commandStart + `(cat(\s+-)?\s*>[^&<]|tee\s+[^\s;&|<]|crontab( +-u *\S+)? +-($|[\s;'"])))` +
+		`[^<;|\n]*($|[;|\n]|&&)`) // no < after it either, as in "cat >FILE <<END"
+
+// These are parts of storesInputPattern.
+const (
+	// noInput matches text without a pipe or <.
+	noInput = `([^|<]|\|\|)*`
+
+	// commandStart matches what may precede the name of a program, so that the name does not count as
+	// an argument, as in "journalctl -o cat >FILE", or in a process substitution, as in ">(tee FILE)".
+	commandStart = `(` + noInput + `([;&{\n'"]|\|\|))?[\s(]*` +
+		`((sudo|doas|env|exec|if|then|else|sh -c)( +-\S+( +[\w.-]+)?)* +)*([\w/.]*/)?`
+)
 
 // A lateInput says what follows if standard input has data when the run has ended.
 type lateInput int

@@ -34,13 +34,17 @@ func TestOnlyCommandsThatEvidentlyStoreTheirInputAreRecognized(t *testing.T) {
 		"sudo -n /usr/bin/tee /etc/f >/dev/null", "sudo sh -c 'cat >f'", "(cat >f)", "crontab -",
 		"crontab -u www -; date", "install /dev/stdin f", "dd if=/dev/stdin of=f",
 		"cd /opt && cat >f.new && mv f.new f", "test -d d || mkdir d; cat >d/f", "cd /\ncat >f\nwc <f",
-		"cat >f && wc <f",
+		"cat >f && wc <f", "sudo -u www-data tee f", "crontab -u www-data -", "crontab - && wc <f",
+		"if cd d; then cat\t>f; fi", "sudo -n -- sh -c cat >f", "#!/bin/sh\n\tcat >f\n", "cd d && (cat >f)",
 	}
 	others := []string{
 		"uptime", "cat f", "cat f >g", "cat >&2", "zcat >f", "pgrep tomcat >f", "virt-cat >f", "tee",
 		"ls /srv/committee f", "date | tee f", "date|tee f", "date | sudo tee f", "date |& tee f",
 		"<g cat >f", "cat <<END >f\nx\nEND", "cat >f <<END\nx\nEND", "tee f <g", "crontab -l",
 		"crontab -u www -l", "crontab -l | crontab -", "date | cp /dev/stdin f",
+		"command -v tee >/dev/null", "exec > >(tee log); date", "journalctl -o cat >f", "which cat >/dev/null",
+		"sudo journalctl --output=cat >f", "grep tee f", `echo "use tee here"`, "# tee the log\ndate",
+		"crontab --help",
 	}
 	for _, command := range slices.Concat(storing, others) {
 		got := storesInput(&cmdline.Config{Command: command})
