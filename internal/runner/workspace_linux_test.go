@@ -231,16 +231,26 @@ func TestLeftoversOfEveryKindAreReported(t *testing.T) {
 	})
 }
 
-func TestEmptyFilesAreNoLeftovers(t *testing.T) {
+// The log of a background process is empty at first.
+func TestEmptyFilesAreKeptButNotReported(t *testing.T) {
 	const script = "#!/bin/sh\n" + `: >"$0.lock"; mkfifo "$0.pipe"; mkdir "$0.d"; : >"$0.d/log"`
 
-	inBothKindsOfPlace(t, func(_ *testing.T, a *agent, store string) {
+	inBothKindsOfPlace(t, func(t *testing.T, a *agent, store string) {
 		a.useSweeperClock()
 		job := a.startCommand(Spec{Command: script})
 
 		job.checkExit(0, "")
 		a.startQuery(job.runID, 0).checkExit(0, "")
-		a.await("the workspace to be removed", func() bool { return !exists(store, "*") })
+		a.sweepAt(0)
+		a.sweepAt(time.Hour)
+		a.sweepAt(2 * time.Hour)
+
+		workspace := workspaceIn(store, job.runID)
+		if !exists(workspace, "script.d/run/bin/*.d/log") {
+			t.Errorf("the empty log is gone, want it kept\n%s", a.describe())
+		}
+		setAge(t, workspace, 25*time.Hour)
+		a.checkNothingIsLeft()
 	})
 }
 

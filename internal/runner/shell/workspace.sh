@@ -64,13 +64,17 @@ name_script() {
 	cx_script_name=script-${cx_script_name%%-*}
 }
 
-# has_leftovers DIRECTORY TAG: succeeds if there is data below DIRECTORY besides the script. Directories
-# and empty files, such as locks, hold none. It also succeeds if find cannot read a directory, which
-# sudo may have created.
+# has_leftovers DIRECTORY TAG [TEST...]: succeeds if there is anything below DIRECTORY besides directories
+# and the script, which passes these tests of find. It also succeeds if find cannot read a directory,
+# which sudo may have created.
 # Reads: cx_script_name
 has_leftovers() {
 	[ -d "$1" ] || return 1
 	name_script "$2"
-	cx_leftovers=$(exec find "$1" -xdev ! -type d -size +0c ! -name "$cx_script_name")
+	cx_leftovers=$(
+		cx_top=$1
+		shift 2
+		exec find "$cx_top" -xdev ! -type d ! -name "$cx_script_name" "$@"
+	)
 	[ $? = 1 ] || [ -n "$cx_leftovers" ]
 }
