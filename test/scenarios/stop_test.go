@@ -9,6 +9,7 @@ import (
 	"slices"
 	"strings"
 	"sync"
+	"sync/atomic"
 	"testing"
 	"time"
 
@@ -363,6 +364,36 @@ func TestStopDuringTheWriteBeforeABatchPreventsIt(t *testing.T) {
 
 				checkErrorIs(t, err, consulexec.ErrStopped)
 				c.checkStartedOn("n01")
+			})
+		})
+	}
+}
+
+// The write of a job waits for an election, during which Stop writes its mark and dies. The lock
+// holder's own polls for the mark fail for longer.
+func TestStopDuringTheWriteOfAJobPreventsItsOffer(t *testing.T) {
+	t.Parallel()
+	for earlierJobs, wantStarted := range []string{"", "n01"} {
+		t.Run(fmt.Sprint("job ", earlierJobs+1), func(t *testing.T) {
+			withCluster(t, uniformFleet(2, succeeds), func(t *testing.T, c *cluster) {
+				mark := recordFolder() + "stop"
+				var numJobs atomic.Int32
+				jobWrites := func(r *http.Request) bool {
+					return r.Method == "PUT" && strings.HasSuffix(r.URL.Path, "/job")
+				}
+				c.fail(jobWrites, func(w http.ResponseWriter, r *http.Request, next http.Handler) {
+					if int(numJobs.Add(1)) == earlierJobs+1 {
+						c.fail(exectest.Path("GET", "/v1/kv/"+mark), noLeader)
+						c.Put(mark, []byte("{}"))
+						time.Sleep(3 * time.Second)
+					}
+					next.ServeHTTP(w, r)
+				})
+
+				_, err := c.run(withID, onFleet, batchesOfOne)
+
+				checkErrorIs(t, err, consulexec.ErrStopped)
+				c.checkStartedOn(wantStarted)
 			})
 		})
 	}
