@@ -42,6 +42,7 @@ func conformCatalog(c apiTester) {
 	c.expect("GET catalog/node-services/nope", `{"Node":null,"Services":null}`)
 
 	c.expect("GET internal/ui/nodes#Services.ID", "postgres; web; api-1; consul; web")
+	c.expect("GET internal/ui/nodes?filter=Node+matches+`(?i)^OLD$`#Node", "old")
 	c.expect("GET internal/ui/nodes", `…"Node":"old"…"Meta":{…"rack":"a"}…`)
 	c.expect("GET coordinate/datacenters#Coordinates.Node", "web-1")
 }

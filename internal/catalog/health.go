@@ -2,7 +2,9 @@ package catalog
 
 import (
 	"context"
+	"errors"
 	"fmt"
+	"net/http"
 	"regexp"
 	"slices"
 	"strconv"
@@ -12,32 +14,47 @@ import (
 
 	"github.com/consulexec/consulexec/internal/checks"
 	"github.com/consulexec/consulexec/internal/consul"
+	"github.com/consulexec/consulexec/internal/wire"
 )
 
 // nodeCheckFilter selects the checks that belong to a node, and not to one of its services.
 const nodeCheckFilter = `ServiceID == ""`
 
-// ReadHealth returns the checks of all nodes. If service is not empty, it instead returns the checks
-// of the nodes that have this service, together with the checks of the service's instances. Either
-// form takes one request.
+// A HealthScope says what a full poll reads.
+type HealthScope struct {
+	Service    string   // or empty
+	Needed     []string // the nodes that the snapshot must cover even if they lack the service
+	ServicesOf []string // the nodes whose services the snapshot must list; see [ReadServices]
+}
+
+// ReadHealth returns the checks of all nodes. If scope.Service is not empty, it instead returns the
+// checks of the nodes that have this service, together with the checks of the service's instances.
+// Either form takes one request.
 //
-// The snapshot also covers the nodes named in needed. If one of them lacks the service, ReadHealth
-// makes a second request, to learn whether the node has left or is in maintenance. Neither request
-// is retried.
-func ReadHealth(
-	ctx context.Context, client *consul.Client, service string, needed []string,
-) (checks.Snapshot, error) {
-	r := healthReader{client: client, service: service, send: client.Try}
-	return r.read(ctx, needed)
+// If a node in scope.Needed lacks the service, ReadHealth makes a second request, to learn whether
+// the node has left or is in maintenance. No request is retried.
+func ReadHealth(ctx context.Context, client *consul.Client, scope HealthScope) (checks.Snapshot, error) {
+	r := healthReader{client: client, service: scope.Service, send: client.Try}
+	return r.readAll(ctx, scope)
 }
 
 // FindHealth is like [ReadHealth], but is for the start of a call. Like [Find], it retries each
 // request for retryFor.
 func FindHealth(
-	ctx context.Context, client *consul.Client, retryFor time.Duration, service string, needed []string,
+	ctx context.Context, client *consul.Client, retryFor time.Duration, scope HealthScope,
 ) (checks.Snapshot, error) {
-	r := healthReader{client: client, service: service, send: client.Do, retryFor: retryFor}
-	return r.read(ctx, needed)
+	r := healthReader{client: client, service: scope.Service, send: client.Do, retryFor: retryFor}
+	return r.readAll(ctx, scope)
+}
+
+// ReadServices returns all services of the named nodes, as far as the token may see them. A node
+// that is not in the catalog has none. It takes one request for several hundred nodes, which is not
+// retried.
+func ReadServices(
+	ctx context.Context, client *consul.Client, names []string,
+) (map[checks.Key]checks.Services, error) {
+	r := healthReader{client: client, send: client.Try}
+	return r.servicesOf(ctx, names)
 }
 
 // ReadNodeChecks returns the checks of all nodes, without those of their services. This is the
@@ -65,19 +82,20 @@ func ReadRegistrationIndex(ctx context.Context, client *consul.Client) (uint64, 
 }
 
 // ReadFailing returns the checks that are warning or critical. The result covers at least the checks
-// of all nodes and, if service is not empty, those of the service. ReadFailing makes two or three
-// requests, which are not retried. A check that changes between them may appear more than once.
+// that [ReadHealth] returns for scope. ReadFailing makes two or three requests, which are not
+// retried. A check that changes between them may appear more than once.
 //
 // The requests are cheap, because Consul indexes checks by status. However, an empty result does not
 // prove that all checks are passing: it is also empty if the token hides everything.
-func ReadFailing(ctx context.Context, client *consul.Client, service string) ([]checks.Check, error) {
-	r := healthReader{client: client, service: service, send: client.Try}
+func ReadFailing(ctx context.Context, client *consul.Client, scope HealthScope) ([]checks.Check, error) {
+	r := healthReader{client: client, service: scope.Service, send: client.Try}
+	filter := checkFilter(scope)
 
-	warnings, warningsIndex, err := r.checksWithStatus(ctx, api.HealthWarning)
+	warnings, warningsIndex, err := r.checksWithStatus(ctx, api.HealthWarning, filter)
 	if err != nil {
 		return nil, err
 	}
-	critical, criticalIndex, err := r.checksWithStatus(ctx, api.HealthCritical)
+	critical, criticalIndex, err := r.checksWithStatus(ctx, api.HealthCritical, filter)
 	if err != nil {
 		return nil, err
 	}
@@ -87,7 +105,7 @@ func ReadFailing(ctx context.Context, client *consul.Client, service string) ([]
 
 	// Some check changed between the two requests. If it went from critical to warning, it is in
 	// neither answer, so read the warnings again.
-	laterWarnings, _, err := r.checksWithStatus(ctx, api.HealthWarning)
+	laterWarnings, _, err := r.checksWithStatus(ctx, api.HealthWarning, filter)
 	if err != nil {
 		return nil, err
 	}
@@ -100,6 +118,21 @@ type healthReader struct {
 	service  string // or empty
 	send     func(context.Context, consul.Operation, func(context.Context) error) error
 	retryFor time.Duration
+}
+
+// readAll makes the requests of a full poll.
+func (r healthReader) readAll(ctx context.Context, scope HealthScope) (checks.Snapshot, error) {
+	snapshot, err := r.read(ctx, scope.Needed)
+	if err != nil {
+		return checks.Snapshot{}, err
+	}
+	services, err := r.servicesOf(ctx, scope.ServicesOf)
+	if err != nil {
+		return checks.Snapshot{}, err
+	}
+
+	snapshot.SetServices(services)
+	return snapshot, nil
 }
 
 func (r healthReader) read(ctx context.Context, needed []string) (checks.Snapshot, error) {
@@ -144,35 +177,106 @@ func (r healthReader) addInstances(ctx context.Context, snapshot *checks.Snapsho
 
 // nodeChecks returns the checks of all nodes, without those of their services.
 func (r healthReader) nodeChecks(ctx context.Context) (map[checks.Key][]checks.Check, error) {
-	var all []checks.Check
-	query := healthQuery{endpoint: "/v1/health/state/any", filter: nodeCheckFilter}
-	if _, err := r.get(ctx, query, &all); err != nil {
+	all, _, err := r.checksWithStatus(ctx, api.HealthAny, nodeCheckFilter)
+	if err != nil {
 		return nil, err
 	}
 	return checks.ByNode(all), nil
 }
 
-// checksWithStatus returns the checks that have the given status, and an index that changes whenever
-// any check changes.
-func (r healthReader) checksWithStatus(ctx context.Context, status string) ([]checks.Check, uint64, error) {
-	query := healthQuery{endpoint: "/v1/health/state/" + status, filter: checkFilter(r.service)}
+// A listedNode is a node with its services and checks.
+type listedNode struct {
+	Node     string
+	PeerName string // set for a node of another cluster
+	Services []checks.Instance
+	Checks   []checks.Check
+}
 
+// servicesOf implements [ReadServices].
+func (r healthReader) servicesOf(
+	ctx context.Context, names []string,
+) (map[checks.Key]checks.Services, error) {
+	services := make(map[checks.Key]checks.Services, len(names))
+	for _, name := range names {
+		services[checks.KeyOf(name)] = checks.Services{}
+	}
+
+	for _, filter := range nodeFilters(names) {
+		listed, err := r.listNodes(ctx, filter)
+		if err != nil {
+			return nil, err
+		}
+		for _, node := range listed {
+			key := checks.KeyOf(node.Node)
+			if _, isWanted := services[key]; isWanted && node.PeerName == "" {
+				services[key] = checks.NewServices(node.Services, node.Checks)
+			}
+		}
+	}
+	return services, nil
+}
+
+// listNodes returns the nodes that match a filter. It requests the list that Consul's web UI uses,
+// because no other list of several nodes shows the services that have no check. If an agent or a
+// gateway refuses that list, listNodes does without those services.
+func (r healthReader) listNodes(ctx context.Context, filter string) ([]listedNode, error) {
+	var listed []listedNode
+	_, err := r.get(ctx, healthQuery{endpoint: "/v1/internal/ui/nodes", filter: filter}, &listed)
+	if !errors.Is(err, consul.ErrPermissionDenied) && !consul.HasStatus(err, http.StatusNotFound) {
+		return listed, err
+	}
+
+	all, _, err := r.checksWithStatus(ctx, api.HealthAny, filter)
+	for _, own := range checks.ByNode(all) {
+		listed = append(listed, listedNode{Node: own[0].Node, Checks: own})
+	}
+	return listed, err
+}
+
+// nodeFilters returns filter expressions that together select at least the named nodes, whatever the
+// case of their names. The expression "" selects all nodes.
+func nodeFilters(names []string) []string {
+	const (
+		// Gateways commonly accept URLs of 8 KB, and escaping can make a pattern three times as long.
+		maxPatternLength = 2500
+
+		// A server visits all nodes for each request, so at some point one long answer is cheaper.
+		maxFilters = 8
+	)
+
+	var filters []string
+	fits := func(pattern string) bool { return len(pattern) <= maxPatternLength }
+	for _, group := range wire.GroupNames(names, fits) {
+		pattern := wire.NameFilter(group)
+		if len(filters) == maxFilters || !strconv.CanBackquote(pattern) {
+			return []string{""}
+		}
+		filters = append(filters, "Node matches `(?i)"+pattern+"`")
+	}
+	return filters
+}
+
+// checksWithStatus returns the checks that have the given status and match filter, and an index that
+// changes whenever any check changes.
+func (r healthReader) checksWithStatus(
+	ctx context.Context, status, filter string,
+) ([]checks.Check, uint64, error) {
 	var found []checks.Check
-	index, err := r.get(ctx, query, &found)
+	index, err := r.get(ctx, healthQuery{endpoint: "/v1/health/state/" + status, filter: filter}, &found)
 	return found, index, err
 }
 
-// checkFilter returns a filter expression that selects the checks of nodes and, if service is not
-// empty, those of the service, whatever the case of its name. If that name cannot be quoted,
-// checkFilter returns "", which selects all checks.
-func checkFilter(service string) string {
+// checkFilter returns a filter expression that selects the checks of nodes and those of
+// scope.Service, whatever the case of its name. If that name cannot be quoted, or if scope covers
+// all services of some nodes, checkFilter returns "", which selects all checks.
+func checkFilter(scope HealthScope) string {
 	switch {
-	case service == "":
-		return nodeCheckFilter
-	case strconv.CanBackquote(service):
-		return nodeCheckFilter + " or ServiceName matches `(?i)^" + regexp.QuoteMeta(service) + "$`"
-	default:
+	case len(scope.ServicesOf) > 0 || !strconv.CanBackquote(scope.Service):
 		return ""
+	case scope.Service == "":
+		return nodeCheckFilter
+	default:
+		return nodeCheckFilter + " or ServiceName matches `(?i)^" + regexp.QuoteMeta(scope.Service) + "$`"
 	}
 }
 

@@ -1,6 +1,8 @@
 package catalog
 
 import (
+	"crypto/sha256"
+	"fmt"
 	"io"
 	"net/http"
 	"slices"
@@ -37,7 +39,7 @@ func TestReadHealthOfAService(t *testing.T) {
 			io.WriteString(w, serviceHealth)
 		})
 
-		health, err := ReadHealth(t.Context(), client, "web", nil)
+		health, err := ReadHealth(t.Context(), client, HealthScope{Service: "web"})
 		if err != nil {
 			t.Fatalf("ReadHealth: %v", err)
 		}
@@ -67,7 +69,7 @@ func TestReadFailingIgnoresTheCaseOfTheService(t *testing.T) {
 			srv.SetHealth("c", id, "warning")
 		}
 
-		failing, err := ReadFailing(t.Context(), client, "db.1")
+		failing, err := ReadFailing(t.Context(), client, HealthScope{Service: "db.1"})
 
 		failing = slices.DeleteFunc(failing, func(c checks.Check) bool { return !c.IsOfService() })
 		if err != nil || len(failing) != 1 || failing[0].ServiceID != "DB.1" {
@@ -84,7 +86,7 @@ func TestReadFailingNeedsEachOfItsLists(t *testing.T) {
 			list := exectest.Path("GET", "/v1/health/state/"+status)
 			srv.Fault(exectest.Fault{Match: list, Times: 1, Do: exectest.Deny})
 
-			if _, err := ReadFailing(t.Context(), client, "web"); err == nil {
+			if _, err := ReadFailing(t.Context(), client, HealthScope{Service: "web"}); err == nil {
 				t.Errorf("got no error without the checks that are %s, want one", status)
 			}
 		})
@@ -107,10 +109,49 @@ func TestFindHealthFailsWithoutTheChecksOfANode(t *testing.T) {
 				srv, client := newCluster(t, 0)
 				interceptLists(srv, "/v1/health/state/", answer)
 
-				_, err := FindHealth(t.Context(), client, time.Second, "web", []string{"web-1"})
+				scope := HealthScope{Service: "web", Needed: []string{"web-1"}}
+				_, err := FindHealth(t.Context(), client, time.Second, scope)
 
 				if err == nil {
 					t.Error("FindHealth has succeeded, want an error")
+				}
+			})
+		})
+	}
+}
+
+func TestReadServicesFindsNodesWhateverTheirNames(t *testing.T) {
+	unrelated := func(count int) []string {
+		names := []string{"c"}
+		for i := range count {
+			names = append(names, fmt.Sprintf("%x", sha256.Sum256([]byte{byte(i), byte(i >> 8)})))
+		}
+		return names
+	}
+	tests := map[string]struct {
+		names        []string
+		wantRequests int
+	}{
+		"another case":       {names: []string{"C"}, wantRequests: 1},
+		"a backquote":        {names: []string{"c", "`"}, wantRequests: 1},
+		"too long for a URL": {names: unrelated(50), wantRequests: 2},
+		"very many":          {names: unrelated(1000), wantRequests: 1},
+	}
+	for name, test := range tests {
+		t.Run(name, func(t *testing.T) {
+			synctest.Test(t, func(t *testing.T) {
+				srv, client := newCluster(t, 0, exectest.Node("c", exectest.WithService("db")))
+				earlier := len(srv.Requests())
+
+				services, err := ReadServices(t.Context(), client, test.names)
+
+				passing, _ := services["c"].Names()
+				if err != nil || !slices.Equal(passing, []string{"db"}) || len(services) != len(test.names) {
+					t.Errorf("got %d nodes, the services %q on c and the error %v, want %d nodes and db",
+						len(services), passing, err, len(test.names))
+				}
+				if got := len(srv.Requests()) - earlier; got != test.wantRequests {
+					t.Errorf("got %d requests, want %d", got, test.wantRequests)
 				}
 			})
 		})

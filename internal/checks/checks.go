@@ -7,6 +7,7 @@ package checks
 
 import (
 	"cmp"
+	"slices"
 	"strings"
 	"time"
 )
@@ -33,17 +34,19 @@ const (
 
 // A Check is a health check of a node or of a service instance, as Consul's API returns it.
 type Check struct {
-	Node      string
-	CheckID   string
-	ServiceID string // empty for a check of the node
-	Type      string
-	Status    string
-	Output    string
-	Notes     string
+	Node        string
+	CheckID     string
+	ServiceID   string // empty for a check of the node
+	ServiceName string
+	Type        string // empty for a check in a top-level block of the agent's configuration
+	Status      string
+	Output      string
+	Notes       string
 
 	// Consul reports the interval and timeout either at the top level or in Definition, if at all.
-	// Version 1.8 does not report them for checks that agents run. See [Check.Timing].
-	Interval   string
+	// Version 1.8 does not report them for checks that agents run, and Interval is then nil. See
+	// [Check.Timing].
+	Interval   *string
 	Timeout    string
 	Definition struct{ Interval, Timeout string }
 }
@@ -65,13 +68,16 @@ func (t Timing) Lag() time.Duration {
 // The timing may be out of date: the catalog keeps a check's old interval until the check's status
 // or output changes, so it does not show at once that a reload has raised the interval.
 func (c Check) Timing() Timing {
-	interval := cmp.Or(parseDuration(c.Interval), parseDuration(c.Definition.Interval))
+	interval := parseDuration(c.Definition.Interval)
+	if c.Interval != nil {
+		interval = cmp.Or(parseDuration(*c.Interval), interval)
+	}
 	if interval == 0 {
 		return Timing{}
 	}
 
 	fallback := defaultTimeout
-	if c.Type == "script" {
+	if c.Type == "script" || c.Type == "" { // a check of unknown type may be a script
 		fallback = defaultScriptTimeout
 	}
 	timeout := cmp.Or(parseDuration(c.Timeout), parseDuration(c.Definition.Timeout), fallback)
@@ -80,10 +86,45 @@ func (c Check) Timing() Timing {
 
 // Slower returns the check that may take longer to show a failure, or a if there is no difference.
 func Slower(a, b Check) Check {
-	if b.Timing().Lag() > a.Timing().Lag() {
+	if compareLags(b, a) > 0 {
 		return b
 	}
 	return a
+}
+
+func compareLags(a, b Check) int {
+	return cmp.Compare(a.Timing().Lag(), b.Timing().Lag())
+}
+
+// isUntimed reports whether this is a TTL or alias check, in a version of Consul that reports the
+// intervals of other checks. If the type is unknown, only such a check has an interval of zero.
+func (c Check) isUntimed() bool {
+	if c.Interval == nil {
+		return false
+	}
+	return c.hasNoInterval() || (c.Type == "" && *c.Interval == "0s" && c.Timing() == Timing{})
+}
+
+func (c Check) hasNoInterval() bool { return c.Type == "ttl" || c.Type == "alias" }
+
+// MayNotHaveRun reports whether the check may be critical only because its first run is far off. A
+// check begins as critical and without output, also when its agent restarts, and first runs at a
+// random time within its interval. A script that fails silently looks the same.
+func (c Check) MayNotHaveRun() bool {
+	const soon = 30 * time.Second
+
+	if !c.isCritical() || c.Output != "" || c.isMaintenance() {
+		return false
+	}
+	if interval := c.Timing().Interval; interval > 0 {
+		return interval > soon
+	}
+	return c.Type != "" && !c.hasNoInterval()
+}
+
+// Worst returns the check that best explains a failure. There must be at least one check.
+func Worst(all []Check) Check {
+	return slices.MaxFunc(all, func(a, b Check) int { return cmp.Compare(a.severity(), b.severity()) })
 }
 
 // parseDuration parses a positive duration, and returns 0 for any other text. It caps the result so
@@ -126,9 +167,11 @@ func (c Check) severity() int {
 		return 0
 	case c.Status == warning:
 		return 1
-	case !c.isOfAgent():
+	case c.isOfAgent():
+		return 4 // an agent that is down no longer updates its other checks
+	case c.MayNotHaveRun():
 		return 2
 	default:
-		return 3 // an agent that is down no longer updates its other checks
+		return 3
 	}
 }

@@ -7,8 +7,10 @@ import (
 	"time"
 )
 
+func text(s string) *string { return &s }
+
 func TestLagOfACheck(t *testing.T) {
-	ofCatalog := Check{Interval: "0s"}
+	ofCatalog := Check{Interval: text("0s")}
 	ofCatalog.Definition.Interval = "3s"
 	ofCatalog.Definition.Timeout = "1s"
 
@@ -16,13 +18,14 @@ func TestLagOfACheck(t *testing.T) {
 		check Check
 		want  time.Duration
 	}{
-		{check: Check{Interval: "5s", Timeout: "1s"}, want: 11 * time.Second},
-		{check: Check{Interval: "5s"}, want: 20 * time.Second},
-		{check: Check{Interval: "5s", Timeout: "0s", Type: "script"}, want: 40 * time.Second},
+		{check: Check{Interval: text("5s"), Timeout: "1s"}, want: 11 * time.Second},
+		{check: Check{Interval: text("5s"), Type: "http"}, want: 20 * time.Second},
+		{check: Check{Interval: text("5s"), Timeout: "0s"}, want: 40 * time.Second},
+		{check: Check{Interval: text("5s"), Timeout: "0s", Type: "script"}, want: 40 * time.Second},
 		{check: ofCatalog, want: 7 * time.Second},
-		{check: Check{Interval: "0s", Timeout: "3s", Type: "ttl"}},
-		{check: Check{Interval: "-1s"}},
-		{check: Check{Interval: "2000000h", Timeout: "2000000h"}, want: 30 * 365 * 24 * time.Hour},
+		{check: Check{Interval: text("0s"), Timeout: "3s", Type: "ttl"}},
+		{check: Check{Interval: text("-1s")}},
+		{check: Check{Interval: text("2000000h"), Timeout: "2000000h"}, want: 30 * 365 * 24 * time.Hour},
 	}
 	for _, test := range tests {
 		if got := test.check.Timing().Lag(); got != test.want {
@@ -143,5 +146,48 @@ func TestSnapshotUpdatedBy(t *testing.T) {
 				t.Errorf("the old snapshot has changed: its worst check is %+v", worst)
 			}
 		})
+	}
+}
+
+func TestCheckThatMayNotHaveRun(t *testing.T) {
+	tests := map[string]struct {
+		check Check
+		want  bool
+	}{
+		"hourly":              {check: Check{Interval: text("1h"), Notes: "certificate"}, want: true},
+		"on Consul 1.8":       {check: Check{Type: "http"}, want: true},
+		"with output":         {check: Check{Interval: text("1h"), Output: "expired"}},
+		"a frequent script":   {check: Check{Interval: text("10s"), Type: "script"}},
+		"TTL":                 {check: Check{Interval: text(""), Type: "ttl"}},
+		"maintenance":         {check: Check{CheckID: nodeMaintenance, Type: "maintenance"}},
+		"nothing is reported": {},
+	}
+	for name, test := range tests {
+		test.check.Status = critical
+		if got := test.check.MayNotHaveRun(); got != test.want {
+			t.Errorf("%s: got %v, want %v", name, got, test.want)
+		}
+	}
+}
+
+func TestPaceIsUntimedOnlyIfAllQuickChecksAre(t *testing.T) {
+	ttl := Check{ServiceID: "a", Type: "ttl", Interval: text("")}
+	quick := Check{ServiceID: "a", Type: "http", Interval: text("1s")}
+	hourly := Check{ServiceID: "a", Type: "http", Interval: text("1h")}
+
+	tests := []struct {
+		checks []Check
+		want   bool
+	}{
+		{checks: []Check{ttl, ttl}, want: true},
+		{checks: []Check{hourly, ttl}, want: true},
+		{checks: []Check{ttl, quick}},
+		{checks: []Check{quick, ttl}},
+		{checks: []Check{hourly}},
+	}
+	for i, test := range tests {
+		if got := PaceOf(test.checks, time.Second).IsUntimed; got != test.want {
+			t.Errorf("row %d: got %v, want %v", i, got, test.want)
+		}
 	}
 }

@@ -59,26 +59,11 @@ func (h Health) HasUnusualStatus() bool {
 	return slices.ContainsFunc(h.Checks, func(c Check) bool { return !c.hasUsualStatus() })
 }
 
-// LacksCheckOf reports whether the node has an instance of service, but no check that could notice
-// its failure. service is the one that the snapshot is for, or "". Consul's servers need no such
-// check, because serfHealth watches them.
-func (h Health) LacksCheckOf(service string) bool {
-	if service == "" || strings.EqualFold(service, serversService) {
-		return false
-	}
-	return h.Level != Missing && !slices.ContainsFunc(h.Checks, Check.watchesService)
-}
-
-// Slowest returns the check of the service that may take longest to show a failure. It returns the
-// zero value if no such check has a known interval. The node's own checks do not count.
-func (h Health) Slowest() Check {
-	var slowest Check
-	for _, check := range h.Checks {
-		if check.watchesService() {
-			slowest = Slower(slowest, check)
-		}
-	}
-	return slowest
+// NeedsCheck reports whether the node has an instance of service, whose failure only a check of the
+// service could show. service is the one that the snapshot is for, or "". Consul's servers need no
+// such check, because serfHealth watches them.
+func (h Health) NeedsCheck(service string) bool {
+	return service != "" && !strings.EqualFold(service, serversService) && h.Level != Missing
 }
 
 // Worst returns the check that best explains why the node is not healthy. It returns the zero value
@@ -87,12 +72,13 @@ func (h Health) Worst() Check {
 	if h.Level == Missing || h.Level == Healthy {
 		return Check{}
 	}
-	return slices.MaxFunc(h.Checks, func(a, b Check) int { return cmp.Compare(a.severity(), b.severity()) })
+	return Worst(h.Checks)
 }
 
 // A Snapshot holds the checks of a set of nodes at one moment. The zero value is an empty snapshot.
 type Snapshot struct {
-	byKey map[Key]entry
+	byKey    map[Key]entry
+	services map[Key]Services // only for the nodes whose services were read; see SetServices
 }
 
 // A Key identifies a node regardless of the case of its name, which Consul ignores.
@@ -160,12 +146,29 @@ func (s *Snapshot) AddInstance(node, id string, checks []Check) {
 	s.byKey[KeyOf(node)] = e
 }
 
+// SetServices sets all services of some nodes. They do not affect [Snapshot.Of].
+func (s *Snapshot) SetServices(byNode map[Key]Services) {
+	if s.services == nil {
+		s.services = make(map[Key]Services)
+	}
+	maps.Copy(s.services, byNode)
+}
+
+// ServicesOf returns all services of a node, and whether the snapshot knows them.
+func (s Snapshot) ServicesOf(name string) (Services, bool) {
+	services, isKnown := s.services[KeyOf(name)]
+	return services, isKnown
+}
+
 // UpdatedBy returns a snapshot of the same nodes and instances, in which every check is passing
 // except those in failing. It ignores checks that belong to other nodes or instances.
 func (s Snapshot) UpdatedBy(failing []Check) Snapshot {
 	failingByNode := ByNode(failing)
 
-	updated := Snapshot{byKey: maps.Clone(s.byKey)}
+	updated := Snapshot{byKey: maps.Clone(s.byKey), services: make(map[Key]Services)}
+	for key, services := range s.services {
+		updated.services[key] = services.updatedBy(failingByNode[key])
+	}
 	for key, e := range s.byKey {
 		if failingByNode[key] != nil || e.hasFailingCheck() {
 			updated.byKey[key] = e.updatedBy(failingByNode[key])
@@ -192,15 +195,20 @@ func (e entry) updatedBy(failing []Check) entry {
 // The result consists of the old checks, marked as passing, followed by the failing checks that
 // apply. A check may therefore appear twice, in which case its worst status counts.
 func replaceFailing(old, failing []Check, instanceID string) []Check {
-	updated := slices.Clone(old)
-	for i := range updated {
-		updated[i].Status = passing
-	}
-
+	updated := asPassing(old)
 	for _, check := range failing {
 		if !check.IsOfService() || strings.EqualFold(check.ServiceID, instanceID) {
 			updated = append(updated, check)
 		}
+	}
+	return updated
+}
+
+// asPassing returns a copy of the checks, in which all are passing.
+func asPassing(old []Check) []Check {
+	updated := slices.Clone(old)
+	for i := range updated {
+		updated[i].Status = passing
 	}
 	return updated
 }

@@ -5,6 +5,7 @@ import (
 	"slices"
 	"time"
 
+	"github.com/consulexec/consulexec/internal/checks"
 	"github.com/consulexec/consulexec/internal/explain"
 	"github.com/consulexec/consulexec/internal/nodes"
 	"github.com/consulexec/consulexec/internal/rollout"
@@ -24,11 +25,14 @@ type advisor struct {
 	// These fields make sure that each warning is issued only once.
 	undecided            []string // see catalog.Nodes.Undecided; nil after the warning
 	unsynced             []string // see targets.Found.Unsynced; nil after the warning
+	hasLookedForChecks   bool
 	hasWarnedOfNoCheck   bool
+	hasWarnedOfUntimed   bool
 	hasWarnedOfUncounted bool
 	hasWarnedOfContext   bool
 	hasWarnedOfTooFewUp  bool
-	longestLag           time.Duration // of the checks that warnOfSlowCheck has named
+	longestLag           time.Duration   // of the checks that warnOfSlowCheck has named
+	tooSlow              map[string]bool // the IDs of the checks that warnOfTooSlowChecks has named
 }
 
 // warnOfNodesAndChecks warns about nodes that the run leaves out, and about ways in which the
@@ -44,12 +48,13 @@ func (a *advisor) warnOfNodesAndChecks() {
 		a.warn("", explain.Unsynced(a.unsynced))
 		a.unsynced = nil
 	}
-	if a.cfg.MinHealthyTime > 0 && a.cfg.Service == "" && !a.hasWarnedOfNoCheck {
-		a.hasWarnedOfNoCheck = true
-		a.warn("", explain.NoService(a.cfg))
-	}
 
 	toBeJudged := a.rollout.Health.ToBeJudged()
+	if len(toBeJudged) > 0 && !a.hasLookedForChecks && a.rollout.Health.SeesNoServiceCheck() {
+		a.warn("", explain.NoServiceCheck(a.cfg))
+	}
+	a.hasLookedForChecks = true
+
 	for _, n := range toBeJudged {
 		if !a.hasWarnedOfUncounted && a.rollout.Health.ServesUncounted(n) {
 			a.hasWarnedOfUncounted = true
@@ -57,30 +62,67 @@ func (a *advisor) warnOfNodesAndChecks() {
 		}
 
 		// targets.Finder.CheckProtection lets a rollback and a run that is under way continue.
-		if !a.hasWarnedOfNoCheck && a.rollout.Health.Of(n).LacksCheckOf(a.cfg.Service) {
+		if !a.hasWarnedOfNoCheck && a.rollout.Health.IsUnchecked(n, a.cfg.Service) {
 			a.hasWarnedOfNoCheck = true
 			a.warn(n.Name, explain.Unchecked(a.cfg, n.Name))
 		}
+
+		pace, _ := a.rollout.Health.PaceOf(n)
+		if !a.hasWarnedOfUntimed && pace.IsUntimed && a.cfg.Service != "" {
+			a.hasWarnedOfUntimed = true
+			a.warn(n.Name, explain.Untimed(a.cfg, n.Name))
+		}
 	}
-	if len(toBeJudged) > 0 {
-		a.warnOfSlowCheck()
+	a.warnOfSlowCheck(toBeJudged)
+	a.warnOfTooSlowChecks(toBeJudged)
+}
+
+// warnOfSlowCheck warns if a check on one of the nodes lengthens a wait, or would if the call were
+// not a rollback. It warns again only if it finds a check that needs even longer.
+func (a *advisor) warnOfSlowCheck(toBeJudged []*nodes.Node) {
+	var slowest checks.Check
+	var longest time.Duration
+	for _, n := range toBeJudged {
+		pace, healthyTime := a.rollout.Health.PaceOf(n)
+		check, lag := pace.Slowest, pace.Slowest.Timing().Lag()
+		if pace.IsTooSlow() && healthyTime > lag {
+			check, lag = pace.LeastSlow(), healthyTime
+		}
+		if lag > longest {
+			slowest, longest = check, lag
+		}
+	}
+	if longest <= max(a.cfg.MinHealthyTime, a.longestLag) {
+		return
+	}
+	a.longestLag = longest
+
+	if longest <= a.rollout.Health.HealthyTime() {
+		a.warn(slowest.Node, explain.LongerWait(a.cfg, slowest, longest))
+	} else {
+		a.warn(slowest.Node, explain.SlowCheck(a.cfg, slowest))
 	}
 }
 
-// warnOfSlowCheck warns if a check of the service needs longer than the minimum healthy time to
-// show a failure. It warns again only if it finds an even slower check.
-func (a *advisor) warnOfSlowCheck() {
-	check := a.rollout.Health.SlowestCheck()
-	lag := check.Timing().Lag()
-	if lag <= max(a.cfg.MinHealthyTime, a.longestLag) {
-		return
+// warnOfTooSlowChecks warns about the checks on the nodes for which no wait is long enough. It names
+// each ID only once.
+func (a *advisor) warnOfTooSlowChecks(toBeJudged []*nodes.Node) {
+	if a.tooSlow == nil {
+		a.tooSlow = make(map[string]bool)
 	}
-	a.longestLag = lag
 
-	if lag <= a.rollout.Health.HealthyTime() {
-		a.warn(check.Node, explain.LongerWait(a.cfg, check))
-	} else {
-		a.warn(check.Node, explain.SlowCheck(a.cfg, check))
+	var unnamed []checks.Check
+	for _, n := range toBeJudged {
+		pace, _ := a.rollout.Health.PaceOf(n)
+		for _, check := range pace.TooSlow {
+			if !a.tooSlow[check.CheckID] {
+				a.tooSlow[check.CheckID] = true
+				unnamed = append(unnamed, check)
+			}
+		}
+	}
+	if unnamed != nil {
+		a.warn(unnamed[0].Node, explain.TooSlowChecks(unnamed))
 	}
 }
 

@@ -12,6 +12,9 @@ type Check struct {
 	ID     string `json:",omitempty"`
 	Status string `json:",omitempty"`
 	Output string `json:",omitempty"`
+
+	// IsOtherLoss is true if Output describes the loss of a check or of a whole service instead.
+	IsOtherLoss bool `json:",omitempty"`
 }
 
 // A Verdict is what the waits have found out about the health of a node. The zero value is

@@ -22,6 +22,9 @@ type acceptedCall struct {
 	MaxFailures int    `json:",omitempty"`
 	HasFloor    bool   `json:",omitempty"` // if missing, later calls merely wait longer for suspects
 
+	// WatchesServices is true if the call waits for all services on its nodes.
+	WatchesServices bool `json:",omitempty"`
+
 	index uint64 // the key's CreateIndex; the maximum for a call that was not read from Consul
 }
 
@@ -122,6 +125,20 @@ func (calls acceptedCalls) haveFloorFor(service string) bool {
 		}
 	}
 	return len(calls) > 0
+}
+
+// ignoreServices reports whether calls have waited for health, but none of them for all services. If
+// they name no service, a release that could not watch all services began the run. Its command may
+// stop a service on purpose, and the run must be able to finish as it began.
+func (calls acceptedCalls) ignoreServices() bool {
+	haveWaited := false
+	for _, call := range calls {
+		if call.WatchesServices {
+			return false
+		}
+		haveWaited = haveWaited || call.waitsForHealth()
+	}
+	return haveWaited
 }
 
 // options returns every option that a binding call used, each with its newest value.

@@ -26,6 +26,8 @@ type Call struct {
 	RunName     string         // a UUID, which becomes Head.RunName if this is the first call
 	TTL         time.Duration  // becomes Head.TTL if this is the first call
 	RetryFor    time.Duration  // how long an outage may last while the call waits
+
+	WatchesServices bool // whether the call would wait for all services; see [View.WatchesServices]
 }
 
 // onlyCollects reports whether the call acts on behalf of the run's successor. Such a call has no

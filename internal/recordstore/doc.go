@@ -15,6 +15,8 @@
 //	lock            held by the session of the one call that may offer the command; see holder.go
 //	nodes/<name>    a node that has acknowledged the command, and its outcome; see node.go
 //	targets/<page>  the nodes that calls have selected or excluded; see targets.go
+//	targets/services/<name>
+//	                the services of a node before its batch, if the run watches all; see targets.go
 //	calls/<digest>  the options of an accepted call; see accepted.go and safeguards.go
 //	summary         how many nodes are in each state, and the current batch; see summary.go
 //	gates/…         shows that a call is waiting for approval or for health; see waits.go
@@ -58,7 +60,7 @@
 //  2. Take the lock, unless another call has held it since step 1 (also Acquire).
 //  3. Save the call's options and nodes ([Lock.NewWriter] and [Lock.SaveSelection]).
 //  4. Offer the command to the nodes that are not in [Contents.Acked]. A [Writer] saves their acks
-//     and outcomes. [Lock.Check] precedes every offer except the call's first.
+//     and outcomes. [Lock.Check] precedes the offers.
 //  5. Release the lock, and checkpoint the session ([Lock.Release]).
 //
 // Between two sessions, a call may wait without the lock (see gate.go). Only [Lock.RequestStop],

@@ -27,6 +27,9 @@ const (
 	targetsFolder = "targets/"
 	callsFolder   = "calls/"
 	gatesFolder   = "gates/"
+
+	// servicesFolder is within targetsFolder, so that every release deletes both together.
+	servicesFolder = targetsFolder + "services/"
 )
 
 // maxTextLength is the maximum length in bytes of a short string in the record, such as an ID or a

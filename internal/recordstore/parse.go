@@ -68,6 +68,10 @@ func (c *Contents) addKey(pair *api.KVPair) error {
 		c.targets.isDamaged = c.targets.isDamaged || !isValid
 		maxSize = maxListSize
 
+	case folder == servicesFolder:
+		c.services[key], isValid = parseServices(pair.Value)
+		maxSize = maxListSize
+
 	case folder == callsFolder:
 		c.calls[name], isValid = parseAcceptedCall(pair.Value, pair.CreateIndex)
 		maxSize = maxListSize
@@ -84,7 +88,7 @@ func (c *Contents) addKey(pair *api.KVPair) error {
 	if !isValid || len(pair.Value) > maxSize {
 		c.damagedKey = pair.Key
 	}
-	if !isValid && (folder == targetsFolder || folder == callsFolder) {
+	if !isValid && (folder == targetsFolder || folder == servicesFolder || folder == callsFolder) {
 		c.blockingKey = pair.Key
 	}
 	return nil

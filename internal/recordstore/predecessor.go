@@ -165,6 +165,7 @@ func (p *Predecessor) changeOf(n *nodes.Node) deploygroup.Change {
 	}
 	if t := p.targets.byName[n.Name]; t != nil {
 		change.Passing = t.Baseline.Passing
+		change.HadCheck = t.Baseline.HadCheck
 	}
 	return change
 }

@@ -24,6 +24,7 @@ type History struct {
 // call's own.
 type HealthHistory struct {
 	Baseline    Baseline
+	Services    Services
 	InstanceIDs *regexp.Regexp // matches the instances that count; nil means all
 	Verdict     nodes.Verdict  // from the last wait; Unverified if there was no wait
 }
@@ -50,9 +51,16 @@ func (r *Rollout) Restore(history History, now time.Time) {
 		if isRetracted {
 			r.repeatWaitAndGate()
 		}
+
+		if (isAckNew || isRetracted) && r.members.watchesServices {
+			m.services = recorded.Services
+		}
+		if recorded.Verdict.Kind == nodes.Healthy {
+			m.forgetServices()
+		}
 	})
 
-	r.members.noteSlowestChecks(r.Health.answer) // the record may have added nodes
+	r.members.updatePaces(r.Health.answer) // the record may have added nodes
 
 	var writtenOff []string
 	for name := range history.Nodes.WrittenOff {

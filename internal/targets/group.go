@@ -115,6 +115,12 @@ func (e earlierRuns) minPassing(name string) int {
 	return 0
 }
 
+// hadCheck reports whether a node is a suspect that had a quick check of the service before it became
+// changed. The earlier run may have removed that check, and the node must regain one to be healthy.
+func (e earlierRuns) hadCheck(name string) bool {
+	return e.cfg.Service != "" && e.isSuspect(name) && e.changed.Of(name).HadCheck
+}
+
 // suspectProviders returns the suspects that the floor treats as nodes of the service, even if they
 // have lost the service.
 func (e earlierRuns) suspectProviders(agents catalog.Agents) []string {

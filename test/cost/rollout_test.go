@@ -137,13 +137,7 @@ func (r rollout) measure(t *testing.T, numNodes int) float64 {
 			}
 		}
 
-		config := srv.Config()
-		config.HttpClient.Transport = countingTransport{next: config.HttpClient.Transport, total: &received}
-		client, err := api.NewClient(config)
-		if err != nil {
-			t.Fatal(err)
-		}
-
+		client := countingClient(t, srv, &received)
 		options := []consulexec.Option{consulexec.WithClient(client), consulexec.WithService(service)}
 		options = append(options, r.options...)
 		result, err := consulexec.Run(t.Context(), "deploy", options...)
@@ -188,4 +182,43 @@ func (c countingTransport) RoundTrip(req *http.Request) (*http.Response, error) 
 
 	resp.Body = io.NopCloser(bytes.NewReader(body))
 	return resp, nil
+}
+
+// A list of all checks has about 3 MB here, and the waits have about 300 polls.
+func TestRolloutWithoutAServiceReadsOnlyTheServicesOfItsBatches(t *testing.T) {
+	testenv.RequireLong(t)
+	const numNodes, numServices, maxMegabytes = 1000, 10, 60
+
+	var services []exectest.NodeOption
+	for i := range numServices {
+		services = append(services, exectest.WithService(fmt.Sprint("service-", i)))
+	}
+
+	testutil.Bubble(t, fleet(numNodes), func(t *testing.T, srv *exectest.Server) {
+		for i := range numNodes {
+			srv.SetServices(nodeName(i), services...)
+		}
+		var received atomic.Int64
+		client := countingClient(t, srv, &received)
+
+		_, err := consulexec.Run(t.Context(), "patch", consulexec.WithClient(client),
+			inPercentages, withID, consulexec.WithMinHealthyTime(time.Minute+15*time.Second))
+
+		megabytes := float64(received.Load()) / 1e6
+		t.Logf("received %.1f MB", megabytes)
+		if err != nil || megabytes > maxMegabytes {
+			t.Errorf("received %.1f MB and the error %v, want at most %d MB", megabytes, err, maxMegabytes)
+		}
+	})
+}
+
+// countingClient returns a client that adds the size of each response to total.
+func countingClient(t *testing.T, srv *exectest.Server, total *atomic.Int64) *api.Client {
+	config := srv.Config()
+	config.HttpClient.Transport = countingTransport{next: config.HttpClient.Transport, total: total}
+	client, err := api.NewClient(config)
+	if err != nil {
+		t.Fatal(err)
+	}
+	return client
 }

@@ -19,6 +19,7 @@ import (
 
 const (
 	hasNoCheck = "has no health check"
+	tooSlow    = "too slow to wait for"
 
 	slowInterval = 15 * time.Second
 	slowLag      = 2*slowInterval + 10*time.Second
@@ -62,7 +63,7 @@ func TestNewRunIsRefusedIfItsChecksCannotProtectIt(t *testing.T) {
 		},
 		"a very slow check": {
 			fault: testutil.ChecksEvery(10*time.Minute, "n3"),
-			want:  []string{"on n3 runs every 10m0s", "give WithMinHealthyTime(20m10s)"},
+			want:  []string{"on n3 runs every 10m0s", "change its notes", "give WithMinHealthyTime(20m10s)"},
 		},
 	}
 	for name, problem := range problems {
@@ -144,7 +145,7 @@ func TestRunThatHasStartedANodeNeedsNoCheck(t *testing.T) {
 	t.Parallel()
 	withFleet(t, 3, func(_ *testing.T, f *fleet) {
 		f.cancelDeployAt("n1", "v1")
-		f.Fault(testutil.WithoutChecks())
+		f.Fault(testutil.WithoutChecks("n2", "n3"))
 		f.deploy("v2").checkWaitIsRefused(hasNoCheck)
 
 		f.deploy("v1").mustSucceed().checkWarnings(hasNoCheck)
@@ -254,16 +255,208 @@ func TestCheckMayAddFiveMinutesToTheWaitsOfANewRun(t *testing.T) {
 	})
 }
 
-func TestRunThatHasStartedANodeWaitsForAVerySlowCheck(t *testing.T) {
+func TestRunThatHasStartedANodeAddsFiveMinutesForAVerySlowCheck(t *testing.T) {
 	t.Parallel()
 	withFleet(t, 2, func(_ *testing.T, f *fleet) {
-		f.cancelDeployAt("n1", "v1")
-		f.Fault(testutil.ChecksEvery(3*time.Minute, "n1"))
-		f.after(6*time.Minute, func() { f.SetHealth("n1", service, api.HealthCritical) })
+		f.Fault(testutil.ChecksEvery(time.Hour))
+		patient := f.newCaller()
+		asAdvised := consulexec.WithMinHealthyTime(3 * time.Hour)
+		patient.deploy("v1", asAdvised, atAck("n1", patient.cancel)).mustFail(context.Canceled)
+		f.after(9*time.Minute, func() { f.SetHealth("n2", service, api.HealthCritical) })
 
-		f.deploy("v1").mustFail(consulexec.ErrHalted).checkWarnings("must stay healthy for 6m10s")
+		deploy := f.deploy("v1").mustFail()
+
+		deploy.checkWarnings("must stay healthy for 5m4s", tooSlow)
+		deploy.checkState("n1", consulexec.StateSucceeded)
+		deploy.checkState("n2", consulexec.StateFailed)
+		deploy.checkTakesLessThan(11 * time.Minute)
+	})
+}
+
+func TestVerySlowCheckBesideAQuickOneDoesNotLengthenTheWait(t *testing.T) {
+	t.Parallel()
+	certificate := testutil.SecondCheck("certificate", time.Hour, api.HealthPassing)
+	const warning = "check certificate on n1 runs every 1h0m0s with a timeout of 10s, which is " + tooSlow
+
+	runOnFleet(t, "from the start", 2, func(t *testing.T, f *fleet) {
+		f.Fault(certificate)
+
+		plan, err := f.plan("v1")
+		must(t, err)
+		hasWarning := slices.EqualFunc(plan.Warnings, []string{warning}, strings.Contains)
+		if plan.HealthyTime != minHealthyTime || !hasWarning {
+			t.Errorf("the plan has the healthy time %v and the warnings %q, want %v and %q",
+				plan.HealthyTime, plan.Warnings, minHealthyTime, warning)
+		}
+
+		deploy := f.deploy("v1").mustSucceed()
+		deploy.checkWarnings(warning)
+		deploy.checkTakesLessThan(slowLag)
+	})
+	runOnFleet(t, "added by the release", 2, func(_ *testing.T, f *fleet) {
+		f.on("v1", causes(certificate), "n1")
+
+		deploy := f.deploy("v1").mustSucceed()
+
+		deploy.checkWarnings(warning)
+		deploy.checkTakesLessThan(slowLag)
+	})
+}
+
+// causes returns a script that succeeds, and leaves a fault in place.
+func causes(fault exectest.Fault) script {
+	return func(_ context.Context, f *fleet, _ string) int {
+		f.Fault(fault)
+		return 0
+	}
+}
+
+func TestVerySlowCheckMustPassAndIsExplainedIfItHasNotRun(t *testing.T) {
+	t.Parallel()
+	withFleet(t, 2, func(_ *testing.T, f *fleet) {
+		f.on("v1", causes(testutil.SecondCheck("certificate", time.Hour, api.HealthCritical, "n1")))
+
+		f.deploy("v1").mustFail(consulexec.ErrHalted).
+			checkErrorSays("check certificate is critical: it has not run yet", `status = "passing"`)
 
 		f.checkReleases("v1 v0")
+	})
+}
+
+// checkLosses are the ways in which a release can leave n1 without a check that is worth waiting for.
+var checkLosses = map[string]struct {
+	fault  exectest.Fault
+	advice string
+	follow func(*fleet) *call
+}{
+	"no check": {
+		fault:  testutil.WithoutChecks("n1"),
+		advice: "has lost its health check: if that is intended, start a new run without WithMinHealthyTime",
+		follow: func(f *fleet) *call {
+			return f.start("again", "v1", oneByOne, consulexec.WithService(service))
+		},
+	},
+	"only a very slow check": {
+		fault:  testutil.ChecksEvery(3*time.Minute, "n1"),
+		advice: "has lost its quick health check: if that is intended, raise WithMinHealthyTime to 6m10s",
+		follow: func(f *fleet) *call {
+			return f.deploy("v1", consulexec.WithMinHealthyTime(370*time.Second))
+		},
+	},
+}
+
+func TestNodeThatLosesItsQuickCheckIsUnhealthy(t *testing.T) {
+	t.Parallel()
+	for name, loss := range checkLosses {
+		runOnFleet(t, name, 3, func(_ *testing.T, f *fleet) {
+			f.on("v1", causes(loss.fault), "n1")
+
+			for range 2 {
+				deploy := f.deploy("v1").mustFail(consulexec.ErrHalted)
+				deploy.checkErrorSays(loss.advice)
+				deploy.checkTakesLessThan(slowLag)
+				f.checkReleases("v1 v0 v0")
+			}
+
+			loss.follow(f).mustSucceed()
+			f.checkReleases("v1 v1 v1")
+		})
+		runOnFleet(t, name+", without an ID", 2, func(_ *testing.T, f *fleet) {
+			f.on("v1", causes(loss.fault))
+
+			f.start("", "v1", rollout...).mustFail(consulexec.ErrHalted).checkErrorSays(loss.advice)
+		})
+	}
+}
+
+func TestNextDeployMustRestoreTheLostCheck(t *testing.T) {
+	t.Parallel()
+	for name, loss := range checkLosses {
+		runOnFleet(t, name, 3, func(_ *testing.T, f *fleet) {
+			var restore func()
+			f.on("v1", func(context.Context, *fleet, string) int {
+				restore = f.Fault(loss.fault)
+				return 0
+			})
+			f.deploy("v1").mustFail(consulexec.ErrHalted)
+
+			f.deploy("v2").mustFail(consulexec.ErrHalted).checkErrorSays(loss.advice)
+			f.checkReleases("v2 v0 v0")
+
+			f.on("v3", func(context.Context, *fleet, string) int {
+				restore()
+				return 0
+			}, "n1")
+			f.deploy("v3").mustSucceed().checkTakesLessThan(slowLag)
+			f.checkReleases("v3 v3 v3")
+		})
+	}
+}
+
+func TestRollbackMayRemoveTheCheck(t *testing.T) {
+	t.Parallel()
+	withFleet(t, 2, func(_ *testing.T, f *fleet) {
+		f.deploy("v1").mustSucceed()
+		f.on("v0", causes(testutil.WithoutChecks()))
+
+		f.rollBack("v1").mustSucceed().checkWarnings(hasNoCheck)
+	})
+}
+
+func TestRunAndDryRunSayIfTheTimingOfTheChecksIsUnknown(t *testing.T) {
+	t.Parallel()
+	advice := []string{"WithMinHealthyTime(4s) is at least twice the TTL"}
+	tests := map[string]struct {
+		fields string
+		want   []string
+	}{
+		"TTL":                      {fields: `"Type":"ttl","Interval":""`, want: advice},
+		"alias":                    {fields: `"Type":"alias","Interval":""`, want: advice},
+		"TTL in a top-level block": {fields: `"Type":"","Interval":"0s"`, want: advice},
+		"TTL on Consul 1.8":        {fields: `"Type":"ttl"`},
+		"HTTP on Consul 1.8":       {fields: `"Type":"http"`},
+	}
+	for name, test := range tests {
+		runOnFleet(t, name, 2, func(t *testing.T, f *fleet) {
+			f.Fault(testutil.ChecksWithFields(test.fields))
+
+			plan, err := f.plan("v1")
+			must(t, err)
+			if !slices.EqualFunc(plan.Warnings, test.want, strings.Contains) {
+				t.Errorf("the plan has the warnings %q, want them to contain %q", plan.Warnings, test.want)
+			}
+			f.deploy("v1").mustSucceed().checkWarnings(test.want...)
+		})
+	}
+}
+
+func TestCheckOfUnknownTypeMayBeAScriptThatHangs(t *testing.T) {
+	t.Parallel()
+	withFleet(t, 2, func(_ *testing.T, f *fleet) {
+		f.Fault(testutil.ChecksWithFields(`"Type":"","Interval":"1s","Timeout":"0s"`))
+		f.on("v1", func(_ context.Context, f *fleet, node string) int {
+			f.after(31*time.Second, func() { f.SetHealth(node, service, api.HealthCritical) })
+			return 0
+		})
+
+		f.deploy("v1").mustFail(consulexec.ErrHalted).checkWarnings("must stay healthy for 32s")
+
+		f.checkReleases("v1 v0")
+	})
+}
+
+// A slow check needs as long to show that a node has recovered.
+func TestCrashEndsAWaitOnlyAfterTheLongerHealthyTime(t *testing.T) {
+	t.Parallel()
+	withFleet(t, 2, func(_ *testing.T, f *fleet) {
+		f.Fault(testutil.ChecksEvery(slowInterval))
+		f.on("v1", func(_ context.Context, f *fleet, _ string) int {
+			f.SetHealth("n1", service, api.HealthCritical)
+			f.after(slowInterval, func() { f.SetHealth("n1", service, api.HealthPassing) })
+			return 0
+		}, "n2")
+
+		f.deploy("v1", consulexec.WithHealthyDeadline(time.Minute)).mustSucceed()
 	})
 }
 

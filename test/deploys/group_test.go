@@ -79,14 +79,6 @@ func TestRunWithoutAGroupNeverTouchesTheGroups(t *testing.T) {
 	})
 }
 
-func TestWaitWithoutAServiceWarns(t *testing.T) {
-	t.Parallel()
-	withFleet(t, 2, func(_ *testing.T, f *fleet) {
-		deploy := f.start("deploy", "v1", with(waitsForHealth, consulexec.WithoutServers())...)
-		deploy.mustSucceed().checkWarnings("without WithService")
-	})
-}
-
 func TestOneIDCannotMoveToTheGroupOfAnotherService(t *testing.T) {
 	t.Parallel()
 	withFleet(t, 3, func(_ *testing.T, f *fleet) {

@@ -635,18 +635,21 @@ func TestEveryKindHaltsIfAVerifiedNodeRecoversOnlyBriefly(t *testing.T) {
 	})
 }
 
-func TestEveryKindWarnsOfAReleaseThatRemovesTheChecks(t *testing.T) {
+func TestEveryKindNoticesAReleaseThatRemovesTheChecks(t *testing.T) {
 	forEachKind(t, allKinds, func(f *fleet, rollOut rollOutFunc) {
-		f.on("v1", func(_ context.Context, f *fleet, node string) int {
-			f.Fault(testutil.WithoutChecks(node))
-			return 0
-		})
+		f.on("v1", causes(testutil.WithoutChecks()))
 
-		last := rollOut(allAtOnce, withoutFloor).mustSucceed()
+		last := rollOut()
 
-		if !strings.Contains(strings.Join(last.warnings, "\n"), "has no health check") {
-			f.t.Errorf("got the warnings %q, want one about the missing checks", last.warnings)
+		if isRollback := last.ID() == "undo"; isRollback {
+			last.mustSucceed().checkWarnings(hasNoCheck)
+			return
 		}
+		last.mustFail(consulexec.ErrHalted).checkErrorSays("has lost its health check")
+		if err := last.wait().Err(); strings.Contains(err.Error(), "removes instances") {
+			f.t.Errorf("got the error %q, want no advice about instances", err)
+		}
+		f.checkReleases("v1 v0 v0 v0")
 	})
 }
 

@@ -51,6 +51,9 @@ func TestRolloutsWaitForTheHealthOfTheirService(t *testing.T) {
 	start("the service has no check", testServiceWithoutCheck)
 	start("a slow check lengthens the wait", testSlowCheck)
 	start("the check is too slow", testVerySlowCheck)
+	start("the service has only a TTL check", testUntimedCheck)
+	start("the release removes the check", testReleaseWithoutCheck)
+	start("the release adds a check that has not run", testCheckThatHasNotRun)
 	start("the token cannot read the service", testHiddenService)
 	start("the token loses the service during the wait", testServiceHiddenDuringWait)
 	start("two callers stop at the same canary", testTwoCallersOfBadRelease)
@@ -220,6 +223,55 @@ func testVerySlowCheck(t *testing.T, r *rollout) {
 	}
 }
 
+func testUntimedCheck(t *testing.T, r *rollout) {
+	r.addService(t, ttlCheck)
+	numWarnings := 0
+	if reportsCheckIntervals(t, r.client()) {
+		numWarnings = 1
+	}
+	var warnings warningLog
+
+	r.checkReachedAll(t, r.run(t, shortHealthyTime, warnings.option()))
+
+	warnings.checkCount(t, "twice the TTL", numWarnings)
+}
+
+func testReleaseWithoutCheck(t *testing.T, r *rollout) {
+	r.addService(t, ttlCheck)
+
+	result := r.run(t, longHealthyTime, failsAtOnce, r.onCanaryStart(func() { r.reregisterCanary(t) }))
+
+	r.checkHaltedAtCanary(t, result, "", "", "has lost its health check")
+}
+
+func testCheckThatHasNotRun(t *testing.T, r *rollout) {
+	r.addService(t, ttlCheck)
+	certificate := &api.AgentServiceCheck{CheckID: r.name + "-tls", TCP: "127.0.0.1:1", Interval: "10000h"}
+	addCheck := r.onCanaryStart(func() { r.reregisterCanary(t, ttlCheck(""), certificate) })
+
+	result := r.run(t, longHealthyTime, failsAtOnce, addCheck)
+
+	r.checkHaltedAtCanary(t, result, certificate.CheckID, api.HealthCritical, "has not run yet")
+}
+
+// reregisterCanary replaces the checks of the service on the canary. Any goroutine may call it.
+func (r *rollout) reregisterCanary(t *testing.T, checks ...*api.AgentServiceCheck) {
+	service := &api.AgentServiceRegistration{Name: r.name, Checks: checks}
+	replace := api.ServiceRegisterOpts{ReplaceExistingChecks: true}
+	if err := r.cluster.Client(r.canary()).Agent().ServiceRegisterOpts(service, replace); err != nil {
+		t.Error(err)
+	}
+}
+
+// reportsCheckIntervals reports whether Consul has a field for the interval of a check, as 1.8 has not.
+func reportsCheckIntervals(t *testing.T, client *api.Client) bool {
+	var checks []struct{ Interval *string }
+	if _, err := client.Raw().Query("/v1/health/state/any", &checks, nil); err != nil {
+		t.Fatal(err)
+	}
+	return checks[0].Interval != nil
+}
+
 // checkWaitIsRefused checks that the checks of the service have kept a call from starting any node.
 func (r *rollout) checkWaitIsRefused(t *testing.T, result *consulexec.Result, why string) {
 	t.Helper()
@@ -228,21 +280,6 @@ func (r *rollout) checkWaitIsRefused(t *testing.T, result *consulexec.Result, wh
 		t.Errorf("got the error %v, want an OptionError with %q", err, why)
 	}
 	r.starts.checkStartedOnceOn(t)
-}
-
-// reportsCheckIntervals reports whether the catalog has the interval of any check. In Consul 1.8 it
-// has none.
-func reportsCheckIntervals(t *testing.T, client *api.Client) bool {
-	var checks []struct{ Interval string }
-	if _, err := client.Raw().Query("/v1/health/state/any", &checks, nil); err != nil {
-		t.Fatal(err)
-	}
-	for _, check := range checks {
-		if check.Interval != "" {
-			return true
-		}
-	}
-	return false
 }
 
 // rulesWithoutService returns the rules of an operator who may not see the rollout's service.

@@ -5,6 +5,7 @@ import (
 
 	"github.com/consulexec/consulexec"
 	"github.com/consulexec/consulexec/exectest"
+	"github.com/consulexec/consulexec/internal/testsupport/testutil"
 )
 
 // This file has the released records whose nodes a new run would select or judge by other rules. See
@@ -51,6 +52,42 @@ func releasedSelections() []releasedRecord {
 			wantStarted:   "n01 n02 n03",
 			wantStopped:   "stopped; n01: unverified, n02: skipped, n03: skipped",
 			successors:    []successor{{options: checked(rollbackOfRun), wantBatches: "n01"}},
+		},
+		{
+			// Only the record says that n01 had the service cache.
+			name:    "halted-by-a-lost-service",
+			nodes:   mixedFleet,
+			options: checked(),
+			history: func(c *cluster, opts options) {
+				c.atStartOn("n01", func() { c.SetServices("n01", hasWeb) })
+				completedCall(c, opts)
+			},
+			wantStatus:      "halted; n01: unhealthy, n02: skipped, n03: skipped",
+			wantBatch:       "1 of 2",
+			wantErr:         "service cache was passing",
+			wantContinueErr: consulexec.ErrHalted,
+			wantStarted:     "n01",
+			wantStopped:     "stopped; n01: unhealthy, n02: skipped, n03: skipped",
+			successors:      []successor{{options: checked(rollbackOfRun), wantBatches: "n01"}},
+		},
+		{
+			// Only the record says that n01 had a check.
+			name:    "halted-by-a-lost-check",
+			nodes:   webFleet(2),
+			options: checkedWeb(),
+			history: func(c *cluster, opts options) {
+				c.atStartOn("n01", func() { c.Fault(testutil.WithoutChecks("n01")) })
+				completedCall(c, opts)
+			},
+			wantStatus:      "halted; n01: unhealthy, n02: skipped",
+			wantBatch:       "1 of 2",
+			wantErr:         "has lost its health check",
+			wantContinueErr: consulexec.ErrHalted,
+			wantStarted:     "n01",
+			wantStopped:     "stopped; n01: unhealthy, n02: skipped",
+			successors: []successor{
+				{options: checkedWeb(), wantBatches: "n01", wantErr: "has lost its health check"},
+			},
 		},
 		{
 			// Only the group's list of names says what n01, which has left the catalog, is called.

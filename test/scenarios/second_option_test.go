@@ -580,6 +580,11 @@ func TestNoSecondOptionPreventsRecoveryOfANodeThatHasLostTheService(t *testing.T
 	test := pairTest{command: sleepsUnreported(time.Second), options: options{withRecovery}}
 	test.run(t, func(t *testing.T, c *cluster, opts options) {
 		c.atStartOn("n01", func() { webDeregisters(c, "n01") })
+		opts = append(opts, consulexec.OnExit(func(node string, _ int) {
+			if node == "n01" {
+				c.SetServices(node, hasWeb) // for a wait for health
+			}
+		}))
 
 		result, _ := c.run(opts...)
 

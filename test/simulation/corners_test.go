@@ -75,6 +75,16 @@ var corners = []string{
 	"workload=repeat, limits=health, extra=very slow checks",
 	"limits=health, extra=no checks",
 
+	// The run names no service.
+	"limits=all services, selection=regexp, release=never gets healthy",
+	"workload=repeat, limits=all services, selection=regexp, release=removes the service",
+	"workload=resume, limits=all services, release=removes the service, interrupt-at=command of web-2",
+	"limits=all services, selection=regexp, condition=two nodes warn",
+	"limits=all services in turn, selection=regexp, fault=agent crashes, at=command of web-4",
+	"limits=all services in turn, selection=regexp, fault=check fails, at=command of web-4",
+	"limits=all services, selection=regexp, extra=slow checks, release=gets unhealthy later",
+	"limits=all services of many nodes, selection=regexp, fault=check fails briefly, at=exit of web-2",
+
 	// A changed node dies before its turn in the next deploy, and could use up the limit of the rollback.
 	"workload=concurrent deploy, limits=three nodes in turn, selection=service, without-down=yes, " +
 		"release=fails, interrupt-at=exit of web-2, fault=agent restarts, at=exit of web-2, " +

@@ -769,21 +769,46 @@ func (h *history) hasPassedWait(e *execution, within period) bool {
 		return false
 	}
 
-	// "A node needs as many instances as were passing before its batch."
-	obstacles := unhealthy
-	countedAt := min(e.writtenAt, e.call.gateAskedAt(e.node)) - pollTime - 3*e.call.latency
-	if !h.wasEver(e.node, unhealthy, between(countedAt, e.from)) {
-		obstacles |= instanceMissing
+	healthyTime := h.healthyTimeOf(e.release)
+	if !h.limits.allServices {
+		// "A node needs as many instances as were passing before its batch."
+		obstacles := unhealthy
+		if !h.wasEver(e.node, unhealthy, e.beforeBatch()) {
+			obstacles |= instanceMissing
+		}
+		return h.wasFreeOf(obstacles, e, healthyTime, within)
 	}
 
-	healthySince := max(e.until, within.from)
+	// The service counts only for the node's first wait, and only if it was passing.
+	if e.release != rollback && h.hadPassingService(e) &&
+		!h.wasFreeOf(unhealthy, e, healthyTime, between(0, within.until)) {
+		return false
+	}
+	return h.wasFreeOf(unreachable|inMaintenance, e, minHealthyTime, within)
+}
+
+// beforeBatch returns the period in which the call has read the baseline of the node.
+func (e *execution) beforeBatch() period {
+	return between(min(e.writtenAt, e.call.gateAskedAt(e.node))-pollTime-3*e.call.latency, e.from)
+}
+
+// hadPassingService reports whether the service was certainly passing on the node before its batch.
+func (h *history) hadPassingService(e *execution) bool {
+	beforeGate := between(0, justBefore(min(e.from, e.call.gateAskedAt(e.node))))
+	return e.node != "db" && !h.wasEver(e.node, unhealthy, e.beforeBatch()) &&
+		!h.wasEver(e.node, drained, beforeGate)
+}
+
+// wasFreeOf reports whether a node has had none of these problems for some time without interruption,
+// after a command and within a period.
+func (h *history) wasFreeOf(obstacles problemKind, e *execution, d time.Duration, within period) bool {
+	freeSince := max(e.until, within.from)
 	for _, p := range h.problems {
-		isInTime := p.from < healthySince+h.healthyTimeOf(e.release)
-		if p.node == e.node && p.kind&obstacles != 0 && isInTime {
-			healthySince = max(healthySince, p.until)
+		if p.node == e.node && p.kind&obstacles != 0 && p.from < freeSince+d {
+			freeSince = max(freeSince, p.until)
 		}
 	}
-	return healthySince+h.healthyTimeOf(e.release) <= within.until
+	return freeSince+d <= within.until
 }
 
 // lastSuccess returns when the last of these commands has succeeded that the call has heard of by t.

@@ -84,7 +84,7 @@ func storesValue(r *http.Request) bool {
 }
 
 func readsServiceHealth(r *http.Request) bool {
-	return strings.HasPrefix(r.URL.Path, "/v1/health/service/")
+	return testutil.ListsServices(r)
 }
 
 // onRequests returns the fault that disturbs requests of the latest call. Other calls do not notice it, as if

@@ -159,6 +159,7 @@ type limits struct {
 	maxNodes    int
 	maxFailures int
 	floor       string // WithMinAvailable, which comes with WithService and WithMinHealthyTime
+	allServices bool   // WithMinHealthyTime without WithService
 	gate        *gate
 	extraNodes  int // further nodes like "stage"; polls for health work differently from 100 on
 }
@@ -186,9 +187,17 @@ var limitRows = map[string]limits{
 	"floor in percent":    {batches: []string{"100%"}, floor: "70%", maxFailures: 3},
 	"floor and draining":  {batches: []string{"2"}, floor: "4", maxFailures: 3, gate: &gate{drains: true}},
 	"floor of many nodes": {batches: []string{"2"}, floor: "104", extraNodes: 100},
+
+	"all services": {batches: []string{"1", "100%"}, allServices: true},
+	"all services and draining": {
+		batches: []string{"2"}, allServices: true, maxFailures: 2, gate: &gate{drains: true},
+	},
+	"all services in turn":       {batches: []string{"1"}, allServices: true},
+	"all services of many nodes": {batches: []string{"1", "100%"}, allServices: true, extraNodes: 100},
 }
 
-func (l limits) waitsForHealth() bool { return l.floor != "" }
+func (l limits) waitsForService() bool { return l.floor != "" }
+func (l limits) waitsForHealth() bool  { return l.waitsForService() || l.allServices }
 
 // failureLimit returns the limit that applies, or 0 if there is none.
 func (l limits) failureLimit() int {
@@ -247,15 +256,15 @@ func (tr trial) healthyTimeOf(release string) time.Duration {
 	return max(minHealthyTime, tr.extra.healthyTime)
 }
 
-func (tr trial) isWaitRefused() bool { return tr.limits.waitsForHealth() && tr.extra.refusesWait }
+func (tr trial) isWaitRefused() bool { return tr.limits.waitsForService() && tr.extra.refusesWait }
 
 // coversWholeService reports whether the deploys wait for health, and select by the service alone.
 func (tr trial) coversWholeService() bool {
-	return tr.limits.waitsForHealth() && tr.selection.options == nil && tr.exclusion.option == nil
+	return tr.limits.waitsForService() && tr.selection.options == nil && tr.exclusion.option == nil
 }
 
 func (tr trial) hasRecovery() bool { return tr.workload.hasRecovery || tr.workload.hasID }
-func (tr trial) hasService() bool  { return tr.selection.byService || tr.limits.waitsForHealth() }
+func (tr trial) hasService() bool  { return tr.selection.byService || tr.limits.waitsForService() }
 func (tr trial) prefix() string    { return cmp.Or(tr.extra.prefix, "_rexec") }
 
 func (tr trial) usesRunner() bool {
@@ -311,7 +320,7 @@ func (tr trial) safeguardsOf(c *call, gate gateFunc) options {
 	list.addIf(l.batches != nil, consulexec.WithBatches(l.batches...))
 	list.addIf(l.concurrency > 0, consulexec.WithConcurrency(l.concurrency))
 	list.addIf(l.maxNodes > 0, consulexec.WithMaxNodes(l.maxNodes))
-	list.addIf(l.waitsForHealth(), consulexec.WithMinAvailable(l.floor))
+	list.addIf(l.waitsForService(), consulexec.WithMinAvailable(l.floor))
 	list.addIf(l.gate != nil, consulexec.WithGate(gate))
 	return list
 }

@@ -58,6 +58,8 @@ var allPromises = []promise{
 	waitNeedsChecks,
 	batchWaitsForHealth,
 	successWaitsForHealth,
+	failingServiceMakesNoCanary,
+	otherServicesCountOnlyOnce,
 	succeededNodeWasHealthy,
 	unhealthyNodeWasUnhealthy,
 	keepsFloor,
@@ -377,6 +379,8 @@ func recoveryKeepsResultsComplete(c *checker, h *history) {
 		if c.except(downtime > recovery,
 			"Faults: provided that the fault ends within the time passed to WithRecovery") ||
 			c.except(mayBeTooEarly, "Rare cases: A run that does not know its nodes cannot recover") ||
+			c.except(h.agentOf(e.node).isSilent && h.hasConcurrentCall(call), // which took the output
+				"Idempotent runs: the node keeps its recorded state") ||
 			c.except(hasRebooted, "Faults: a node is lost if its machine restarts") ||
 			c.except(h.agentOf(e.node).losesOutput, "Rare cases: a node can refuse a job, lose output") {
 			continue
@@ -731,8 +735,8 @@ func haltHasItsError(c *checker, h *history) {
 
 func waitNeedsChecks(c *checker, h *history) {
 	c.promises("WithMinHealthyTime: A new run fails with an *OptionError, before it starts or supersedes " +
-		"anything, if a selected node has the service but no check for it, or if a check would add more " +
-		"than five minutes to each wait.")
+		"anything, if a selected node has the service but no check for it, or only checks that would " +
+		"add more than five minutes.")
 	if h.isWaitRefused() {
 		c.require(len(h.executions) == 0, "%v have started", h.executions)
 	}
@@ -773,6 +777,50 @@ func successWaitsForHealth(c *checker, h *history) {
 	}
 }
 
+func failingServiceMakesNoCanary(c *checker, h *history) {
+	c.promises("Without a service: A node on which a service was already failing is a canary only for " +
+		"nodes on which the same services are failing.")
+	if !h.limits.allServices || h.limits.batches[0] != "1" {
+		return
+	}
+
+	for _, b := range h.batches() {
+		if c.except(b.call.release == rollback, "Without a service: A rollback watches no services") {
+			continue
+		}
+		healthy := where(b.starts, h.hadPassingService)
+		canaries := where(b.earlier, func(e *execution) bool {
+			return !h.wasAlways(e.node, critical|warning, between(0, e.from))
+		})
+		c.require(len(healthy) <= 1 || len(canaries) > 0, "%v has had no canary", b)
+	}
+}
+
+func otherServicesCountOnlyOnce(c *checker, h *history) {
+	c.promises("Without a service: The services count only until a wait first finds their node healthy")
+	if !h.limits.allServices {
+		return
+	}
+
+	for _, call := range h.returned(runFunction) {
+		for _, n := range call.result.Nodes {
+			e := h.executionOf(call.release, n.Node)
+			if e == nil || e.call != call || !errors.As(n.Err, new(*consulexec.UnhealthyError)) {
+				continue
+			}
+
+			// A later batch of the call shows that a wait has judged the node.
+			for _, b := range h.batches() {
+				if b.call == call && slices.Contains(b.earlier, e) && h.limits.failureLimit() == 1 &&
+					call.hasReported(consulexec.EventExit, e.node, b.at) {
+					wasDown := h.wasEver(e.node, unreachable|inMaintenance, between(e.until, call.until))
+					c.require(wasDown, "%v has failed %s for a service after %v", call, e.node, b)
+				}
+			}
+		}
+	}
+}
+
 func succeededNodeWasHealthy(c *checker, h *history) {
 	c.promises("Every node has an outcome: The command exited with status 0 and, if the run waits " +
 		"for health, the node is healthy.")
@@ -803,7 +851,7 @@ func unhealthyNodeWasUnhealthy(c *checker, h *history) {
 func keepsFloor(c *checker, h *history) {
 	c.promises("The floor: A batch includes a healthy node only if enough other healthy nodes remain " +
 		"untouched, that is, outside the batch. The required number is the floor")
-	if !h.limits.waitsForHealth() {
+	if !h.limits.waitsForService() {
 		return
 	}
 
@@ -834,7 +882,7 @@ func keepsFloor(c *checker, h *history) {
 func withoutDownEndsAtFloor(c *checker, h *history) {
 	c.promises("The floor: Once fewer nodes are up than the floor requires, the run reports the down " +
 		"nodes instead of leaving them out")
-	if !h.withoutDown || !h.limits.waitsForHealth() {
+	if !h.withoutDown || !h.limits.waitsForService() {
 		return
 	}
 
@@ -854,7 +902,7 @@ func withoutDownEndsAtFloor(c *checker, h *history) {
 
 func brokenNodesGoFirst(c *checker, h *history) {
 	c.promises("Rollouts: If the run uses WithMinHealthyTime, nodes that are out of service go first")
-	if !h.limits.waitsForHealth() {
+	if !h.limits.waitsForService() {
 		return
 	}
 
@@ -897,6 +945,7 @@ func batchSkipsMaintenance(c *checker, h *history) {
 			kinds := anyMaintenance
 			mayBeSuspect := h.previousOnNode(e) != nil
 			if c.except(mayBeSuspect, "Suspects: goes first, even if its service is in maintenance") ||
+				h.limits.allServices ||
 				h.wasEver(e.node, serviceMissing, poll) { // its maintenance is gone with it
 				kinds = inMaintenance
 			}
@@ -908,7 +957,7 @@ func batchSkipsMaintenance(c *checker, h *history) {
 func batchSkipsMissingService(c *checker, h *history) {
 	c.promises("Maintenance and missing services: was serving at the start of the call, but lacks " +
 		"the service just before its batch")
-	if !h.limits.waitsForHealth() {
+	if !h.limits.waitsForService() {
 		return
 	}
 
@@ -1280,7 +1329,7 @@ func supersededCallFails(c *checker, h *history) {
 func suspectsGoFirst(c *checker, h *history) {
 	c.promises("Suspects: Later runs for the same service try to repair a suspect before they put a " +
 		"working node at risk: - The suspect goes first")
-	if !h.limits.waitsForHealth() {
+	if !h.limits.waitsForService() {
 		return
 	}
 

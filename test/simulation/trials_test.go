@@ -129,6 +129,8 @@ func (tr trial) validate() error {
 			"and the workload and the limits must be able to reach that moment")
 	case tr.later.option != nil && !tr.workload.hasID:
 		return errors.New("a later option needs a workload with an ID")
+	case tr.limits.allServices && tr.selection.byService:
+		return errors.New("a wait for all services needs a selection without a service")
 	case tr.limits.extraNodes > 0 && slices.Contains(tr.selectedBy(&call{}), "stage"):
 		return errors.New("extra nodes need a selection without the staging nodes")
 	}

@@ -1,0 +1,79 @@
+package rollout
+
+import (
+	"cmp"
+	"fmt"
+	"strings"
+
+	"github.com/consulexec/consulexec/internal/checks"
+	"github.com/consulexec/consulexec/internal/nodes"
+)
+
+// This file says why a node is not healthy. The record and the public errors have only a check's ID,
+// status and output for that, so any other reason takes the place of the output.
+
+// failingCheck returns the check that explains why a node with this health is not healthy.
+func failingCheck(health checks.Health) nodes.Check {
+	return describe(health.Worst(), "")
+}
+
+// describe converts a check that is not passing. If context is not empty, it precedes the output.
+func describe(check checks.Check, context string) nodes.Check {
+	const hasNotRun = `it has not run yet, or prints nothing: with status = "passing" in its ` +
+		"definition, a check passes until its first run"
+
+	output := cmp.Or(check.Output, check.Notes)
+	if check.MayNotHaveRun() {
+		output = hasNotRun
+	}
+	if context != "" && output != "" {
+		context += ": "
+	}
+
+	return nodes.Check{ID: check.CheckID, Status: check.Status, Output: withoutNUL(context + output)}
+}
+
+// withoutNUL replaces NUL with U+FFFD, as Consul does with invalid UTF-8. Callers may encode a check on
+// its own, and some databases refuse JSON that contains a NUL.
+func withoutNUL(text string) string {
+	return strings.ReplaceAll(text, "\x00", "\uFFFD")
+}
+
+// otherLoss describes a node that has lost a check or a whole service.
+func otherLoss(text string) nodes.Check {
+	return nodes.Check{Output: withoutNUL(text), IsOtherLoss: true}
+}
+
+// lostInstances describes a node that has fewer passing instances than before its batch.
+func lostInstances(now, before int) nodes.Check {
+	const format = "the catalog has only %d of the %d instances that were passing before the command"
+	return nodes.Check{Output: fmt.Sprintf(format, now, before)}
+}
+
+// lostCheck describes a node that had a quick check of the service, and now has this pace. option is
+// Config.MinHealthyTimeName.
+func lostCheck(pace checks.Pace, option string) nodes.Check {
+	const (
+		hasNone = "the service has lost its health check: if that is intended, start a new run without %s"
+		hasSlow = "the service has lost its quick health check: if that is intended, raise %s to %v"
+	)
+
+	if !pace.IsTooSlow() {
+		return otherLoss(fmt.Sprintf(hasNone, option))
+	}
+	return otherLoss(fmt.Sprintf(hasSlow, option, pace.LeastSlow().Timing().Lag()))
+}
+
+// lostServices describes a node on which the named services no longer have a passing instance.
+func lostServices(names []string, current checks.Services) nodes.Check {
+	text := "service " + names[0] + " was passing before the command"
+	if len(names) > 1 {
+		text += " (also lost: " + strings.Join(names[1:], ", ") + ")"
+	}
+
+	remaining := current.ChecksOf(names[0])
+	if len(remaining) == 0 {
+		return otherLoss(text + ", but is not in the catalog")
+	}
+	return describe(checks.Worst(remaining), text)
+}
