@@ -3,9 +3,11 @@
 package integration
 
 import (
+	"fmt"
 	"os"
 	"os/exec"
 	"path/filepath"
+	"slices"
 	"strings"
 	"sync"
 	"testing"
@@ -24,6 +26,9 @@ const (
 
 	// rebootHealthyTime is longer than the five seconds that an agent takes to leave.
 	rebootHealthyTime = 6 * time.Second
+
+	// rebootDeadline leaves a busy machine time for a reboot, and for a service that starts late.
+	rebootDeadline = 45 * time.Second
 )
 
 // Machines go down after their command has succeeded. A rollout continues only when they are back.
@@ -31,11 +36,14 @@ func TestRolloutsWaitForTheHealthOfTheirMachines(t *testing.T) {
 	needsConsul(t)
 
 	// Unlike a check that was registered through the API, this one passes again after a restart.
-	const web = `service { name = "web", check { ttl = "24h", status = "passing" } }`
+	const service = `service { name = %q, check { ttl = "24h", status = "passing" } }`
 
-	nodes := []devcluster.Node{{Name: "ops-1", Server: true}, {Name: "db-1"}}
-	for _, name := range guideWebNodes {
-		nodes = append(nodes, devcluster.Node{Name: name, Config: web})
+	nodes := []devcluster.Node{
+		{Name: "ops-1", Server: true},
+		{Name: "db-1"},
+		{Name: "app-1", Config: fmt.Sprintf(service, "web")},
+		{Name: "app-2", Config: fmt.Sprintf(service, "api")},
+		{Name: "app-3", Config: fmt.Sprintf(service, "web")},
 	}
 	for i := range nodes {
 		nodes[i].Env = []string{"NODE=" + nodes[i].Name}
@@ -58,46 +66,53 @@ func TestRolloutsWaitForTheHealthOfTheirMachines(t *testing.T) {
 }
 
 // testRebootRecipe follows "Reboot the machines" in the guide to rolling deploys. The test plays the
-// part of shutdown: during the wait, it lets the agent leave as systemd would, and starts it again.
+// part of shutdown: during the wait, it lets the agent leave as systemd would, and starts it again. It
+// also plays the service mail, which registers itself when it starts, and deregisters when it stops.
 func testRebootRecipe(t *testing.T, cluster *devcluster.Cluster) {
 	client := cluster.Client("ops-1")
-	waitUntil(t, "the catalog has the service", func() bool {
-		instances, _, _ := client.Health().Service("web", "", true, nil)
-		return len(instances) == len(guideWebNodes)
+	isPassing := func(service, node string) bool {
+		onNode := &api.QueryOptions{Filter: fmt.Sprintf("Node.Node == %q", node)}
+		instances, _, _ := client.Health().Service(service, "", true, onNode)
+		return len(instances) > 0
+	}
+	startMail := func(node string) {
+		mail := &api.AgentServiceRegistration{Name: "mail", Check: ttlCheck(node)}
+		if err := cluster.Client(node).Agent().ServiceRegister(mail); err != nil {
+			t.Fatal(err)
+		}
+		waitUntil(t, "mail is passing on "+node, func() bool { return isPassing("mail", node) })
+	}
+	startMail("app-1")
+	startMail("app-2")
+	waitUntil(t, "the catalog has the services", func() bool {
+		return isPassing("web", "app-1") && isPassing("api", "app-2") && isPassing("web", "app-3")
 	})
 
 	starts := startLog(t.TempDir())
-	wait := startRebootRecipe(t, cluster.Address("ops-1"), starts.command("true"))
+	startRecipe := prepareRebootRecipe(t, cluster.Address("ops-1"), starts.command("true"))
+	awaitStatus := func(what string, matches func(*consulexec.RunStatus) bool) {
+		waitUntil(t, what, func() bool {
+			status, err := consulexec.Status(t.Context(), "reboot-12", consulexec.WithClient(client))
+			return err == nil && status.State == consulexec.RunWaitingForHealth && matches(status)
+		})
+	}
 
 	// Restart waits for all agents, which may take longer than the next batch.
 	var restarts sync.WaitGroup
 	defer restarts.Wait()
 
-	var bootedAt time.Time
-	checkWaitedAfterBoot := func() {
-		if waited := time.Since(bootedAt); waited < rebootHealthyTime {
-			t.Errorf("the rollout has continued %v after a boot, want at least %v", waited, rebootHealthyTime)
-		}
-	}
-
-	for i, node := range guideWebNodes {
-		starts.waitForStart(t, node)
-		checkWaitedAfterBoot()
-		waitUntil(t, "the rollout waits for "+node, func() bool {
-			status, err := consulexec.Status(t.Context(), "reboot-12", consulexec.WithClient(client))
-			if err != nil || status.State != consulexec.RunWaitingForHealth {
-				return false
-			}
-			counts := status.Counts
-			return counts[consulexec.StateSucceeded] == i && counts[consulexec.StateUnverified] == 1
+	rebootWithoutMail := func(node string) {
+		awaitStatus("the rollout waits for "+node, func(status *consulexec.RunStatus) bool {
+			return slices.ContainsFunc(status.Nodes, func(n consulexec.NodeResult) bool {
+				return n.Node == node && n.State == consulexec.StateUnverified
+			})
 		})
-
+		if err := cluster.Client(node).Agent().ServiceDeregister("mail"); err != nil {
+			t.Fatal(err)
+		}
 		if err := cluster.Stop(node); err != nil {
 			t.Fatal(err)
 		}
-		starts.checkStartedOnceOn(t, guideWebNodes[:i+1]...)
-
-		bootedAt = time.Now()
 		restarts.Go(func() {
 			if err := cluster.Restart(node); err != nil {
 				t.Error(err)
@@ -105,14 +120,41 @@ func testRebootRecipe(t *testing.T, cluster *devcluster.Cluster) {
 		})
 	}
 
-	wait()
-	checkWaitedAfterBoot()
-	starts.checkStartedOnceOn(t, guideWebNodes...)
+	// On app-1, mail comes back later than a node without it would have passed the wait.
+	wait := startRecipe()
+	rebootWithoutMail("app-1")
+	waitUntil(t, "app-1 is back", func() bool { return isPassing("web", "app-1") })
+	sleep(t.Context(), rebootHealthyTime+2*time.Second)
+	starts.checkStartedOnceOn(t, "app-1")
+	mailStartedAt := time.Now()
+	startMail("app-1")
+	starts.waitForStart(t, "app-2")
+	if waited := time.Since(mailStartedAt); waited < rebootHealthyTime {
+		t.Errorf("the rollout has continued %v after mail, want at least %v", waited, rebootHealthyTime)
+	}
+
+	// On app-2, it does not come back.
+	rebootWithoutMail("app-2")
+	const wantReason = "app-2: unhealthy: service mail was passing before the command"
+	if status, output := wait(); status != 2 || !strings.Contains(output, wantReason) {
+		t.Fatalf("the recipe has exited with %d, want 2 and %q", status, wantReason)
+	}
+	starts.checkStartedOnceOn(t, "app-1", "app-2")
+
+	// The guide says to repair the service, and to repeat the command.
+	startMail("app-2")
+	if status, output := startRecipe()(); status != 0 || strings.Contains(output, "warning") {
+		t.Errorf("the repeated recipe has exited with %d, want 0 and no warning", status)
+	}
+	starts.checkStartedOnceOn(t, "app-1", "app-2", "app-3")
 }
 
-// startRebootRecipe starts the guide's call of consul-exec, with a shorter minimum time and another
-// command. The function that it returns waits for the call, and checks that it has succeeded.
-func startRebootRecipe(t *testing.T, address, command string) (wait func()) {
+// A recipeWait waits for a call of consul-exec, and returns its exit status and output.
+type recipeWait func() (status int, output string)
+
+// prepareRebootRecipe returns a function that starts the guide's call of consul-exec, with shorter times
+// and another command.
+func prepareRebootRecipe(t *testing.T, address, command string) (start func() recipeWait) {
 	// The nodes are this machine, so they must never get the guide's own command.
 	const reboot = "/usr/sbin/shutdown -r +1"
 	flags, found := strings.CutSuffix(testutil.DocBlock(t, rollingPage, "-id=reboot-12"),
@@ -123,6 +165,7 @@ func startRebootRecipe(t *testing.T, address, command string) (wait func()) {
 	testutil.DocBlock(t, rollingPage, "NOPASSWD: "+reboot+"\n") // sudo allows exactly that
 
 	flags = strings.Replace(flags, "-min-healthy-time=2m", "-min-healthy-time="+rebootHealthyTime.String(), 1)
+	flags = strings.Replace(flags, "-healthy-deadline=15m", "-healthy-deadline="+rebootDeadline.String(), 1)
 
 	bin := t.TempDir()
 	build := exec.CommandContext(t.Context(), "go", "build", "-trimpath", "-ldflags=-s", "-o", bin, ".")
@@ -131,22 +174,24 @@ func startRebootRecipe(t *testing.T, address, command string) (wait func()) {
 		t.Fatalf("go build: %v\n%s", err, output)
 	}
 
-	var output strings.Builder
-	call := exec.CommandContext(t.Context(), "sh", "-c", "exec "+flags+`"$0"`, command)
-	call.Env = append(os.Environ(), "PATH="+bin+":"+os.Getenv("PATH"), "CONSUL_HTTP_ADDR="+address)
-	call.Stdout = &output
-	call.Stderr = &output
-	if err := call.Start(); err != nil {
-		t.Fatal(err)
-	}
-
-	wait = sync.OnceFunc(func() {
-		if err := call.Wait(); err != nil {
-			t.Errorf("the recipe has failed: %v. Its output:\n%s", err, &output)
+	return func() recipeWait {
+		var output strings.Builder
+		call := exec.CommandContext(t.Context(), "sh", "-c", "exec "+flags+`"$0"`, command)
+		call.Env = append(os.Environ(), "PATH="+bin+":"+os.Getenv("PATH"), "CONSUL_HTTP_ADDR="+address)
+		call.Stdout = &output
+		call.Stderr = &output
+		if err := call.Start(); err != nil {
+			t.Fatal(err)
 		}
-	})
-	t.Cleanup(wait)
-	return wait
+
+		wait := sync.OnceValues(func() (int, string) {
+			_ = call.Wait() // the exit status says enough
+			t.Logf("the recipe has printed:\n%s", &output)
+			return call.ProcessState.ExitCode(), output.String()
+		})
+		t.Cleanup(func() { wait() })
+		return wait
+	}
 }
 
 func testNodeMaintenance(t *testing.T, r *rollout) {

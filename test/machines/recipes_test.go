@@ -130,7 +130,7 @@ func checkRebootRecipe(t *testing.T, c *cluster) {
 	}
 	c.user.run(t, "consul-exec -id=before-reboot -service-name=web 'echo kept'", 0)
 
-	c.user.run(t, testutil.DocBlock(t, rollingPage, "-id=reboot-"), 0)
+	c.user.run(t, replace(t, testutil.DocBlock(t, rollingPage, "-id=reboot-"), "^app-", "^web-"), 0)
 
 	checkRestartedInTurn(t, c)
 	for _, g := range c.guests {
