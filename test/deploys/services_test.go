@@ -395,7 +395,7 @@ func TestBatchDoesNotStartIfItsServicesCannotBeRead(t *testing.T) {
 		}
 		f.on("v1", causes(exectest.Fault{Match: readsSecondNode, Do: exectest.RefuseConnection}))
 
-		f.patch("", oneByOne).mustFail(consulexec.ErrUnavailable).checkTakesLessThan(2 * time.Minute)
+		f.patch("", oneByOne).mustFail().checkErrorSays("Consul has failed for more than 30s")
 
 		f.checkReleases("v1 v0 v0 v0")
 	})
