@@ -20,7 +20,7 @@ func failingCheck(health checks.Health) nodes.Check {
 // describe converts a check that is not passing. If context is not empty, it precedes the output.
 func describe(check checks.Check, context string) nodes.Check {
 	const hasNotRun = `it has not run yet, or prints nothing: with status = "passing" in its ` +
-		"definition, a check passes until its first run"
+		"configuration file, a check passes until its first run"
 
 	output := cmp.Or(check.Output, check.Notes)
 	if check.MayNotHaveRun() {

@@ -22,7 +22,8 @@ import (
 type earlierRuns struct {
 	cfg          *settings.Settings
 	changed      deploygroup.Changes
-	knownNames   []string // see deploygroup.History.Names
+	wasChanged   deploygroup.Changes // when the newest run began
+	knownNames   []string            // see deploygroup.History.Names
 	predecessors []*recordstore.Predecessor
 	rolledBack   *recordstore.Predecessor // or nil
 	failed       map[string]bool          // the nodes on which a predecessor failed
@@ -37,6 +38,7 @@ func (f Finder) After(s *recordstore.Succession) Finder {
 	f.earlier = earlierRuns{
 		cfg:          f.cfg,
 		changed:      s.History.After(f.cfg.ID, deploygroup.Catalog{}).Changed,
+		wasChanged:   s.History.Group.Changed,
 		knownNames:   s.History.Names(),
 		predecessors: s.Predecessors,
 		rolledBack:   s.RolledBack,
@@ -117,8 +119,14 @@ func (e earlierRuns) minPassing(name string) int {
 
 // hadCheck reports whether a node is a suspect that had a quick check of the service before it became
 // changed. The earlier run may have removed that check, and the node must regain one to be healthy.
+//
+// It also applies if the node was such a suspect until the newest run. A rollback, or a deploy that
+// excludes the node, resolves a suspect without restoring its check.
 func (e earlierRuns) hadCheck(name string) bool {
-	return e.cfg.Service != "" && e.isSuspect(name) && e.changed.Of(name).HadCheck
+	mayHaveLostIt := func(change deploygroup.Change) bool {
+		return change.IsSuspect && change.AreOf(e.cfg.Service) && change.HadCheck
+	}
+	return e.cfg.Service != "" && (mayHaveLostIt(e.changed.Of(name)) || mayHaveLostIt(e.wasChanged.Of(name)))
 }
 
 // suspectProviders returns the suspects that the floor treats as nodes of the service, even if they

@@ -393,6 +393,32 @@ func TestNextDeployMustRestoreTheLostCheck(t *testing.T) {
 	}
 }
 
+func TestFixedReleaseIsNotRefusedAfterARunThatLeftTheCheckLost(t *testing.T) {
+	t.Parallel()
+	between := map[string]func(*fleet) *call{
+		"a rollback":   func(f *fleet) *call { return f.rollBack("v1") },
+		"an exclusion": func(f *fleet) *call { return f.deploy("v2", consulexec.WithoutNodes("n1")) },
+	}
+	for name, run := range between {
+		runOnFleet(t, name, 3, func(_ *testing.T, f *fleet) {
+			var restore func()
+			f.on("v1", func(context.Context, *fleet, string) int {
+				restore = f.Fault(testutil.WithoutChecks("n1"))
+				return 0
+			})
+			f.deploy("v1").mustFail(consulexec.ErrHalted)
+			run(f).mustSucceed()
+
+			f.on("v3", func(context.Context, *fleet, string) int {
+				restore()
+				return 0
+			}, "n1")
+			f.deploy("v3").mustSucceed()
+			f.checkReleases("v3 v3 v3")
+		})
+	}
+}
+
 func TestRollbackMayRemoveTheCheck(t *testing.T) {
 	t.Parallel()
 	withFleet(t, 2, func(_ *testing.T, f *fleet) {

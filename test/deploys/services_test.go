@@ -289,8 +289,8 @@ func TestChecksOfAnyServiceLengthenOnlyTheWaitOfTheirNode(t *testing.T) {
 		},
 		"only very slow": {
 			fault:    testutil.ChecksEvery(time.Hour, "n2"),
-			want:     minHealthyTime + 5*time.Minute,
-			warnings: []string{"for up to 5m4s", tooSlow},
+			want:     minHealthyTime,
+			warnings: []string{tooSlow},
 		},
 	}
 	for name, test := range tests {
