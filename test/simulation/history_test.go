@@ -779,9 +779,14 @@ func (h *history) hasPassedWait(e *execution, within period) bool {
 		return h.wasFreeOf(obstacles, e, healthyTime, within)
 	}
 
+	obstacles := unhealthy
+	if !h.hasServiceChecks() {
+		obstacles = ineligible // "an instance without checks is passing"
+	}
+
 	// The service counts only for the node's first wait, and only if it was passing.
 	if e.release != rollback && h.hadPassingService(e) &&
-		!h.wasFreeOf(unhealthy, e, healthyTime, between(0, within.until)) {
+		!h.wasFreeOf(obstacles, e, healthyTime, between(0, within.until)) {
 		return false
 	}
 	return h.wasFreeOf(unreachable|inMaintenance, e, minHealthyTime, within)

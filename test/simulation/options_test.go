@@ -256,7 +256,8 @@ func (tr trial) healthyTimeOf(release string) time.Duration {
 	return max(minHealthyTime, tr.extra.healthyTime)
 }
 
-func (tr trial) isWaitRefused() bool { return tr.limits.waitsForService() && tr.extra.refusesWait }
+func (tr trial) hasServiceChecks() bool { return tr.extra.checks != &noChecks }
+func (tr trial) isWaitRefused() bool    { return tr.limits.waitsForService() && tr.extra.refusesWait }
 
 // coversWholeService reports whether the deploys wait for health, and select by the service alone.
 func (tr trial) coversWholeService() bool {

@@ -780,7 +780,7 @@ func successWaitsForHealth(c *checker, h *history) {
 func failingServiceMakesNoCanary(c *checker, h *history) {
 	c.promises("Without a service: A node on which a service was already failing is a canary only for " +
 		"nodes on which the same services are failing.")
-	if !h.limits.allServices || h.limits.batches[0] != "1" {
+	if !h.limits.allServices || h.limits.batches[0] != "1" || !h.hasServiceChecks() {
 		return
 	}
 
