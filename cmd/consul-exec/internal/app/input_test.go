@@ -42,9 +42,9 @@ func TestOnlyCommandsThatEvidentlyStoreTheirInputAreRecognized(t *testing.T) {
 		"ls /srv/committee f", "date | tee f", "date|tee f", "date | sudo tee f", "date |& tee f",
 		"<g cat >f", "cat <<END >f\nx\nEND", "cat >f <<END\nx\nEND", "tee f <g", "crontab -l",
 		"crontab -u www -l", "crontab -l | crontab -", "date | cp /dev/stdin f",
-		"command -v tee >/dev/null", "exec > >(tee log); date", "journalctl -o cat >f", "which cat >/dev/null",
+		"command -v tee >/dev/null", "exec > >(tee log); date", "journalctl -o cat >f",
 		"sudo journalctl --output=cat >f", "grep tee f", `echo "use tee here"`, "# tee the log\ndate",
-		"crontab --help",
+		"crontab --help", "which cat >/dev/null",
 	}
 	for _, command := range slices.Concat(storing, others) {
 		got := storesInput(&cmdline.Config{Command: command})
