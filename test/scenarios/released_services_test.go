@@ -1,0 +1,93 @@
+package scenarios
+
+import (
+	"time"
+
+	"github.com/hashicorp/consul/api"
+
+	"github.com/consulexec/consulexec"
+	"github.com/consulexec/consulexec/exectest"
+)
+
+// This file has the released records that list the services of their nodes by name alone. See
+// released_records_test.go.
+
+func releasedServices() []releasedRecord {
+	const allSucceeded = "succeeded; n01: exit 0, n02: exit 0, n03: exit 0"
+	hasCache := exectest.WithService("cache")
+	secondCache := exectest.WithServiceInstance("cache-2", "cache")
+	withCaches := func() []nodeSpec { return withAgents(webFleet(3), hasCache, 1, 2, 3) }
+
+	return []releasedRecord{
+		{
+			// The name in the record stands for one of the two instances that n01 had.
+			name:    "waiting-for-health-with-two-instances",
+			nodes:   withAgents(withCaches(), secondCache, 1, 2, 3),
+			options: checked(),
+			history: func(c *cluster, opts options) {
+				callThatDiesAfter(minHealthyTime/2)(c, opts)
+				c.SetHealth("n01", "cache-2", api.HealthCritical)
+			},
+			wantStatus:    "waiting_for_health; n01: unverified, n02: pending, n03: pending",
+			wantBatch:     "1 of 2",
+			wantUntil:     firstPollAfter + minHealthyTime,
+			wantContinued: allSucceeded,
+			wantStarted:   "n01 n02 n03",
+			wantStopped:   "stopped; n01: unverified, n02: skipped, n03: skipped",
+			successors:    []successor{{options: checked(rollbackOfRun), wantBatches: "n01"}},
+		},
+		{
+			// n01 is verified, so the record lists only the service that was failing there.
+			name:    "halted-by-a-lost-service-after-a-failing-one",
+			nodes:   withCaches(),
+			options: checked(batchesOfOne),
+			history: func(c *cluster, opts options) {
+				c.SetHealth("n01", "cache", api.HealthCritical)
+				c.atStartOn("n02", func() { c.SetServices("n02", hasWeb) })
+				completedCall(c, opts)
+				c.atStartOn("n02", nil)
+				c.SetServices("n01")
+				c.SetServices("n02", hasWeb, hasCache)
+			},
+			wantStatus:    "halted; n01: exit 0, n02: unhealthy, n03: skipped",
+			wantBatch:     "2 of 3",
+			wantErr:       "service cache was passing",
+			wantContinued: allSucceeded,
+			wantStarted:   "n01 n02 n03",
+			wantStopped:   "stopped; n01: exit 0, n02: unhealthy, n03: skipped",
+			successors:    []successor{{options: checked(rollbackOfRun), wantBatches: "n02 | n01"}},
+		},
+		{
+			// The record has no services of n02, so the one that it has lost since does not count.
+			name:    "interrupted-at-a-gate-without-a-service",
+			nodes:   withCaches(),
+			options: checked(gateBefore("n02", func() { time.Sleep(time.Minute) })),
+			history: func(c *cluster, opts options) {
+				callThatDiesAfter(time.Minute)(c, opts)
+				c.SetServices("n02", hasWeb)
+			},
+			wantStatus:    "interrupted; n01: exit 0, n02: pending, n03: pending",
+			wantBatch:     "1 of 2",
+			wantContinued: allSucceeded,
+			wantStarted:   "n01 n02 n03",
+			wantStopped:   "stopped; n01: exit 0, n02: skipped, n03: skipped",
+			successors:    []successor{{options: checked(rollbackOfRun), wantBatches: "n01"}},
+		},
+		{
+			// The rollback began without watching services, so it may still remove one.
+			name:    "interrupted-rollback-without-a-service",
+			nodes:   withCaches(),
+			options: checked(consulexec.WithRollbackOf(earlierID)),
+			history: func(c *cluster, opts options) {
+				c.pastRun(earlierID, checked(onFleet)...)
+				c.crashAt(consulexec.EventAck, "n01", opts...)
+				c.atStartOn("n02", func() { c.SetServices("n02", hasWeb) })
+			},
+			wantStatus:    "interrupted; n01: pending, n02: pending, n03: pending",
+			wantBatch:     "1 of 2",
+			wantContinued: allSucceeded,
+			wantStarted:   "n01 n02 n03",
+			wantStopped:   "stopped; n01: unverified, n02: skipped, n03: skipped",
+		},
+	}
+}
