@@ -47,12 +47,9 @@ func FindHealth(
 	return r.readAll(ctx, scope)
 }
 
-// ReadServices returns all services of the named nodes, as far as the token may see them. A node
-// that is not in the catalog has none. It takes one request for several hundred nodes, which is not
-// retried.
-func ReadServices(
-	ctx context.Context, client *consul.Client, names []string,
-) (map[checks.Key]checks.Services, error) {
+// ReadServices returns all services of the named nodes, as far as the token may see them. It takes
+// one request for several hundred nodes, which is not retried.
+func ReadServices(ctx context.Context, client *consul.Client, names []string) (checks.ServiceList, error) {
 	r := healthReader{client: client, send: client.Try}
 	return r.servicesOf(ctx, names)
 }
@@ -78,7 +75,8 @@ func ReadRegistrationIndex(ctx context.Context, client *consul.Client) (uint64, 
 		nodeMeta: map[string]string{"consulexec": "no-node"},
 	}
 	var services map[string][]string
-	return r.get(ctx, noNode, &services)
+	meta, err := r.get(ctx, noNode, &services)
+	return meta.LastIndex, err
 }
 
 // ReadFailing returns the checks that are warning or critical. The result covers at least the checks
@@ -91,15 +89,15 @@ func ReadFailing(ctx context.Context, client *consul.Client, scope HealthScope) 
 	r := healthReader{client: client, service: scope.Service, send: client.Try}
 	filter := checkFilter(scope)
 
-	warnings, warningsIndex, err := r.checksWithStatus(ctx, api.HealthWarning, filter)
+	warnings, warningsMeta, err := r.checksWithStatus(ctx, api.HealthWarning, filter)
 	if err != nil {
 		return nil, err
 	}
-	critical, criticalIndex, err := r.checksWithStatus(ctx, api.HealthCritical, filter)
+	critical, criticalMeta, err := r.checksWithStatus(ctx, api.HealthCritical, filter)
 	if err != nil {
 		return nil, err
 	}
-	if warningsIndex == criticalIndex {
+	if warningsMeta.LastIndex == criticalMeta.LastIndex {
 		return slices.Concat(warnings, critical), nil
 	}
 
@@ -120,8 +118,30 @@ type healthReader struct {
 	retryFor time.Duration
 }
 
-// readAll makes the requests of a full poll.
+// readAll makes the requests of a full poll. It fails if the list of services lacks a node that has
+// an agent, because the node would seem to have no service to watch.
 func (r healthReader) readAll(ctx context.Context, scope HealthScope) (checks.Snapshot, error) {
+	const attempts = 2 // the node may have left between the two lists
+
+	var missing string
+	for range attempts {
+		snapshot, err := r.readWithServices(ctx, scope)
+		if err != nil {
+			return checks.Snapshot{}, err
+		}
+
+		i := slices.IndexFunc(scope.ServicesOf, snapshot.LacksServicesOf)
+		if i < 0 {
+			return snapshot, nil
+		}
+		missing = scope.ServicesOf[i]
+	}
+
+	const format = "read the services of nodes: %w: the answer lacks %q, although that node has an agent"
+	return checks.Snapshot{}, fmt.Errorf(format, consul.ErrUnavailable, missing)
+}
+
+func (r healthReader) readWithServices(ctx context.Context, scope HealthScope) (checks.Snapshot, error) {
 	snapshot, err := r.read(ctx, scope.Needed)
 	if err != nil {
 		return checks.Snapshot{}, err
@@ -193,44 +213,44 @@ type listedNode struct {
 }
 
 // servicesOf implements [ReadServices].
-func (r healthReader) servicesOf(
-	ctx context.Context, names []string,
-) (map[checks.Key]checks.Services, error) {
-	services := make(map[checks.Key]checks.Services, len(names))
+func (r healthReader) servicesOf(ctx context.Context, names []string) (checks.ServiceList, error) {
+	isWanted := make(map[checks.Key]bool, len(names))
 	for _, name := range names {
-		services[checks.KeyOf(name)] = checks.Services{}
+		isWanted[checks.KeyOf(name)] = true
 	}
 
+	list := checks.ServiceList{ByNode: make(map[checks.Key]checks.Services, len(names))}
 	for _, filter := range nodeFilters(names) {
-		listed, err := r.listNodes(ctx, filter)
+		listed, meta, err := r.listNodes(ctx, filter)
 		if err != nil {
-			return nil, err
+			return checks.ServiceList{}, err
 		}
+
+		list.IsFiltered = list.IsFiltered || meta.ResultsFilteredByACLs
 		for _, node := range listed {
-			key := checks.KeyOf(node.Node)
-			if _, isWanted := services[key]; isWanted && node.PeerName == "" {
-				services[key] = checks.NewServices(node.Services, node.Checks)
+			if key := checks.KeyOf(node.Node); isWanted[key] && node.PeerName == "" {
+				list.ByNode[key] = checks.NewServices(node.Services, node.Checks)
 			}
 		}
 	}
-	return services, nil
+	return list, nil
 }
 
 // listNodes returns the nodes that match a filter. It requests the list that Consul's web UI uses,
 // because no other list of several nodes shows the services that have no check. If an agent or a
 // gateway refuses that list, listNodes does without those services.
-func (r healthReader) listNodes(ctx context.Context, filter string) ([]listedNode, error) {
+func (r healthReader) listNodes(ctx context.Context, filter string) ([]listedNode, api.QueryMeta, error) {
 	var listed []listedNode
-	_, err := r.get(ctx, healthQuery{endpoint: "/v1/internal/ui/nodes", filter: filter}, &listed)
+	meta, err := r.get(ctx, healthQuery{endpoint: "/v1/internal/ui/nodes", filter: filter}, &listed)
 	if !errors.Is(err, consul.ErrPermissionDenied) && !consul.HasStatus(err, http.StatusNotFound) {
-		return listed, err
+		return listed, meta, err
 	}
 
-	all, _, err := r.checksWithStatus(ctx, api.HealthAny, filter)
+	all, meta, err := r.checksWithStatus(ctx, api.HealthAny, filter)
 	for _, own := range checks.ByNode(all) {
 		listed = append(listed, listedNode{Node: own[0].Node, Checks: own})
 	}
-	return listed, err
+	return listed, meta, err
 }
 
 // nodeFilters returns filter expressions that together select at least the named nodes, whatever the
@@ -256,14 +276,14 @@ func nodeFilters(names []string) []string {
 	return filters
 }
 
-// checksWithStatus returns the checks that have the given status and match filter, and an index that
-// changes whenever any check changes.
+// checksWithStatus returns the checks that have the given status and match filter. The index of the
+// answer changes whenever any check changes.
 func (r healthReader) checksWithStatus(
 	ctx context.Context, status, filter string,
-) ([]checks.Check, uint64, error) {
+) ([]checks.Check, api.QueryMeta, error) {
 	var found []checks.Check
-	index, err := r.get(ctx, healthQuery{endpoint: "/v1/health/state/" + status, filter: filter}, &found)
-	return found, index, err
+	meta, err := r.get(ctx, healthQuery{endpoint: "/v1/health/state/" + status, filter: filter}, &found)
+	return found, meta, err
 }
 
 // checkFilter returns a filter expression that selects the checks of nodes and those of
@@ -287,12 +307,12 @@ type healthQuery struct {
 	nodeMeta map[string]string // or nil
 }
 
-// get requests an up-to-date list, decodes it into out, and returns the list's index.
+// get requests an up-to-date list, decodes it into out, and returns what the headers say.
 //
 // It does not use a blocking query, because a client agent has been seen to answer one with status
 // 200 while its only server was frozen. It asks for a consistent read, because Consul's
 // discovery_max_stale setting makes stale answers the default.
-func (r healthReader) get(ctx context.Context, query healthQuery, out any) (uint64, error) {
+func (r healthReader) get(ctx context.Context, query healthQuery, out any) (api.QueryMeta, error) {
 	op := consul.Operation{
 		Action:     "read the health of nodes",
 		Permission: listNodes.Permission,
@@ -302,7 +322,7 @@ func (r healthReader) get(ctx context.Context, query healthQuery, out any) (uint
 		op.Permission += fmt.Sprintf(" and service:read on %q", r.service)
 	}
 
-	var index uint64
+	var headers api.QueryMeta
 	err := r.send(ctx, op, func(ctx context.Context) error {
 		options := r.client.Query(ctx)
 		options.Filter = query.filter
@@ -313,8 +333,8 @@ func (r healthReader) get(ctx context.Context, query healthQuery, out any) (uint
 		if err != nil {
 			return err
 		}
-		index = meta.LastIndex
+		headers = *meta
 		return consul.CheckAnswer(meta, isEmpty(out))
 	})
-	return index, err
+	return headers, err
 }

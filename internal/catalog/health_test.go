@@ -145,10 +145,10 @@ func TestReadServicesFindsNodesWhateverTheirNames(t *testing.T) {
 
 				services, err := ReadServices(t.Context(), client, test.names)
 
-				passing, _ := services["c"].Names()
-				if err != nil || !slices.Equal(passing, []string{"db"}) || len(services) != len(test.names) {
-					t.Errorf("got %d nodes, the services %q on c and the error %v, want %d nodes and db",
-						len(services), passing, err, len(test.names))
+				count := services.ByNode["c"].Named("db").Count()
+				if err != nil || count.Passing != 1 || len(services.ByNode) != 1 {
+					t.Errorf("got %d nodes, %d instances of db on c and the error %v, want one of each",
+						len(services.ByNode), count.Passing, err)
 				}
 				if got := len(srv.Requests()) - earlier; got != test.wantRequests {
 					t.Errorf("got %d requests, want %d", got, test.wantRequests)

@@ -79,6 +79,8 @@ func (h Health) Worst() Check {
 type Snapshot struct {
 	byKey    map[Key]entry
 	services map[Key]Services // only for the nodes whose services were read; see SetServices
+
+	areServicesFiltered bool
 }
 
 // A Key identifies a node regardless of the case of its name, which Consul ignores.
@@ -147,11 +149,21 @@ func (s *Snapshot) AddInstance(node, id string, checks []Check) {
 }
 
 // SetServices sets all services of some nodes. They do not affect [Snapshot.Of].
-func (s *Snapshot) SetServices(byNode map[Key]Services) {
+func (s *Snapshot) SetServices(list ServiceList) {
 	if s.services == nil {
 		s.services = make(map[Key]Services)
 	}
-	maps.Copy(s.services, byNode)
+	maps.Copy(s.services, list.ByNode)
+	s.areServicesFiltered = s.areServicesFiltered || list.IsFiltered
+}
+
+// AreServicesFiltered reports whether [ServiceList.IsFiltered] was true for any of the services.
+func (s Snapshot) AreServicesFiltered() bool { return s.areServicesFiltered }
+
+// LacksServicesOf reports whether the snapshot has a node's agent, but not the list of its services.
+func (s Snapshot) LacksServicesOf(name string) bool {
+	_, isKnown := s.ServicesOf(name)
+	return !isKnown && slices.ContainsFunc(s.byKey[KeyOf(name)].checks, Check.isOfAgent)
 }
 
 // ServicesOf returns all services of a node, and whether the snapshot knows them.

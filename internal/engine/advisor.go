@@ -31,8 +31,12 @@ type advisor struct {
 	hasWarnedOfUncounted bool
 	hasWarnedOfContext   bool
 	hasWarnedOfTooFewUp  bool
+	hasWarnedOfHidden    bool
 	longestLag           time.Duration   // of the checks that warnOfSlowCheck has named
 	tooSlow              map[string]bool // the IDs of the checks that warnOfTooSlowChecks has named
+
+	// unwatched has the services that warnOfUnwatched has reported. It is nil before the first batch.
+	unwatched map[checks.ServiceKey]bool
 }
 
 // warnOfNodesAndChecks warns about nodes that the run leaves out, and about ways in which the
@@ -70,11 +74,54 @@ func (a *advisor) warnOfNodesAndChecks() {
 		pace, _ := a.rollout.Health.PaceOf(n)
 		if !a.hasWarnedOfUntimed && pace.IsUntimed && a.cfg.Service != "" {
 			a.hasWarnedOfUntimed = true
-			a.warn(n.Name, explain.Untimed(a.cfg, n.Name))
+			a.warn(n.Name, explain.Untimed(a.cfg, a.cfg.Service, n.Name))
 		}
 	}
 	a.warnOfSlowCheck(toBeJudged)
 	a.warnOfTooSlowChecks(toBeJudged)
+	if a.cfg.WatchesServices() && len(toBeJudged) > 0 {
+		a.warnOfServices(toBeJudged)
+	}
+}
+
+// warnOfServices warns about ways in which a run that watches all services could miss a failure.
+func (a *advisor) warnOfServices(toBeJudged []*nodes.Node) {
+	if !a.hasWarnedOfHidden && a.rollout.Health.MayMissServices() {
+		a.hasWarnedOfHidden = true
+		a.warn("", explain.HiddenServices(a.cfg))
+	}
+	if !a.hasWarnedOfUntimed {
+		if untimed := a.rollout.Health.UntimedOn(toBeJudged); untimed != nil {
+			a.hasWarnedOfUntimed = true
+			a.warn(untimed[0].Nodes[0], explain.UntimedServices(a.cfg, untimed))
+		}
+	}
+	a.warnOfUnwatched(a.rollout.UpcomingBatch())
+}
+
+// warnOfUnwatched warns about services that are not watched because they are critical already, if a
+// batch is about to begin. Before the call's first batch, it covers all nodes that are still to start.
+// It reports each service only once.
+func (a *advisor) warnOfUnwatched(batch []string) {
+	if batch == nil {
+		return
+	}
+	names := batch
+	if a.unwatched == nil {
+		a.unwatched = make(map[checks.ServiceKey]bool)
+		names = a.nodes.Waiting()
+	}
+
+	var unreported []rollout.ServiceOnNodes
+	for _, service := range a.rollout.Health.UnwatchedOn(names) {
+		if key := checks.ServiceKeyOf(service.Name); !a.unwatched[key] {
+			a.unwatched[key] = true
+			unreported = append(unreported, service)
+		}
+	}
+	if unreported != nil {
+		a.warn("", explain.Unwatched(unreported))
+	}
 }
 
 // warnOfSlowCheck warns if a check on one of the nodes lengthens a wait, or would if the call were

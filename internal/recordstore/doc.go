@@ -16,7 +16,7 @@
 //	nodes/<name>    a node that has acknowledged the command, and its outcome; see node.go
 //	targets/<page>  the nodes that calls have selected or excluded; see targets.go
 //	targets/services/<name>
-//	                the services of a node before its batch, if the run watches all; see targets.go
+//	                the services of a node before its batch, if the run watches all; see services.go
 //	calls/<digest>  the options of an accepted call; see accepted.go and safeguards.go
 //	summary         how many nodes are in each state, and the current batch; see summary.go
 //	gates/…         shows that a call is waiting for approval or for health; see waits.go

@@ -7,6 +7,7 @@ import (
 
 	"github.com/consulexec/consulexec/internal/deploygroup"
 	"github.com/consulexec/consulexec/internal/nodes"
+	"github.com/consulexec/consulexec/internal/rollout"
 )
 
 // A Predecessor is an earlier run of a call's deploy group, or the run that the call rolls back. It
@@ -129,6 +130,24 @@ func (p *Predecessor) MissingInRollback(options []Option) []Option {
 		needed = append([]string{"WithService"}, limits...) // the service decides which checks count
 	}
 	return only(p.calls.missingIn(options), needed)
+}
+
+// ServicesForRollback returns the value for [rollout.Terms.OldServices] in a rollback of the run.
+func (p *Predecessor) ServicesForRollback(name string) *rollout.Services {
+	n := p.Acked[KeyOf(name)]
+	services, isStored := p.servicesOf(n)
+	if !isStored {
+		return nil
+	}
+
+	// If only the node's own key says that it was found healthy, the list may have been emptied then.
+	if !services.IsVerified && p.HealthOf(n).Kind == nodes.Healthy {
+		if !services.WatchesAny() {
+			return nil
+		}
+		services.IsVerified = true
+	}
+	return &services
 }
 
 // What the run means for its deploy group.

@@ -64,16 +64,38 @@ func lostCheck(pace checks.Pace, option string) nodes.Check {
 	return otherLoss(fmt.Sprintf(hasSlow, option, pace.LeastSlow().Timing().Lag()))
 }
 
-// lostServices describes a node on which the named services no longer have a passing instance.
-func lostServices(names []string, current checks.Services) nodes.Check {
-	text := "service " + names[0] + " was passing before the command"
-	if len(names) > 1 {
-		text += " (also lost: " + strings.Join(names[1:], ", ") + ")"
+// lostServices describes a node on which these needs are not met.
+func lostServices(lost []Need, current checks.Services) nodes.Check {
+	first := lost[0]
+	count := first.countIn(current)
+
+	status, before, now := "passing", first.Passing, count.Passing
+	if now >= before {
+		status, before, now = "serving", first.Serving, count.Serving
+	}
+	text := fmt.Sprintf("service %s was %s before the command", first.Name, status)
+	if now > 0 {
+		const format = "service %s has only %d of the %d instances that were %s before the command"
+		text = fmt.Sprintf(format, first.Name, now, before, status)
 	}
 
-	remaining := current.ChecksOf(names[0])
-	if len(remaining) == 0 {
-		return otherLoss(text + ", but is not in the catalog")
+	var others []string
+	for _, need := range lost[1:] {
+		others = append(others, need.Name)
 	}
-	return describe(checks.Worst(remaining), text)
+	if others != nil {
+		text += " (also lost: " + strings.Join(others, ", ") + ")"
+	}
+
+	service := current.Named(first.Name)
+	switch {
+	case service.IsFailing():
+		return describe(checks.Worst(service.Checks), text)
+	case service.Name == "":
+		return otherLoss(text + ", but is not in the catalog")
+	case now == 0:
+		return otherLoss(text + ", but only an instance without a check is left")
+	default:
+		return otherLoss(text)
+	}
 }

@@ -24,7 +24,7 @@ func TestQueueDoesNotVisitTheNodesThatAreHeldUp(t *testing.T) {
 		return c.level == checks.Serving
 	}
 	for _, want := range candidates[numOfEachKind:] {
-		got, _ := q.takeFirst(isServing)
+		got, _ := q.takeFirst(isServing, func(candidate) bool { return true })
 		wantEqual(t, "the next candidate", got, want)
 	}
 

@@ -14,6 +14,9 @@ type History struct {
 	// Health contains an entry for each node of Nodes, by name.
 	Health map[string]HealthHistory
 
+	// AtGate has the services of the nodes that are still to start, and about which a gate was asked.
+	AtGate map[string]Services
+
 	// Progress counts the batches of all calls. If a write to the record failed, it may lack this
 	// call's last batch.
 	Progress nodes.Progress
@@ -56,10 +59,15 @@ func (r *Rollout) Restore(history History, now time.Time) {
 			m.services = recorded.Services
 		}
 		if recorded.Verdict.Kind == nodes.Healthy {
-			m.forgetServices()
+			m.verifyServices()
 		}
 	})
 
+	for name, recorded := range history.AtGate {
+		if m := r.members.named(name); m != nil && m.isWaiting() && r.members.watchesServices {
+			m.services = Services{Needs: higherNeeds(recorded.Needs, m.services.Needs), IsAtGate: true}
+		}
+	}
 	r.members.updatePaces(r.Health.answer) // the record may have added nodes
 
 	var writtenOff []string

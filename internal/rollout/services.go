@@ -1,8 +1,8 @@
 package rollout
 
 import (
+	"cmp"
 	"slices"
-	"strings"
 
 	"github.com/consulexec/consulexec/internal/checks"
 )
@@ -11,126 +11,110 @@ import (
 // services on its nodes. The polls read those only for the nodes that need it, because all checks of
 // a datacenter are about ten times as large as the checks of its nodes.
 
-// Services lists the services of a node just before its batch, by name. It completes the [Baseline]
-// if the run watches all services.
+// A Need is what one service on a node had just before the node's batch, and so must have again.
+type Need struct {
+	Name string
+	checks.Count
+
+	// IsMixed is true if the service had instances both with and without a check. The latter did not
+	// count, so they must not begin to count when the others deregister.
+	IsMixed bool
+}
+
+// isWatched reports whether the service was serving. If it was not, it cannot come back worse.
+func (n Need) isWatched() bool { return n.Serving > 0 }
+
+// countIn returns how many instances of the service count toward the need.
+func (n Need) countIn(current checks.Services) checks.Count {
+	service := current.Named(n.Name)
+	if n.IsMixed {
+		return service.Checked
+	}
+	return service.Count()
+}
+
+func (n Need) isMetBy(current checks.Services) bool {
+	count := n.countIn(current)
+	return count.Passing >= n.Passing && count.Serving >= n.Serving
+}
+
+// Services completes the [Baseline] of a node if the run watches all services.
 type Services struct {
-	// Passing lists the services that had a passing instance, and must have one again. It is emptied
-	// once a wait has found the node healthy, so that a later outage of a service halts nothing.
-	Passing []string `json:",omitempty"`
+	Needs []Need // one for each service, watched or not; never modified in place
 
-	// Failing lists the other services, and those that addDeregistered adds. A success on the node says
-	// nothing about them; see canaries.
-	Failing []string `json:",omitempty"`
+	// IsAtGate is true once a gate has been asked about the node, in any call. The gate may have
+	// drained services, which have to come back, so no later answer lowers a need.
+	IsAtGate bool
+
+	// IsVerified is true once a wait has found the node healthy. A later outage of a service then halts
+	// nothing, and Needs only says for which nodes this one is a canary, and what a rollback watches.
+	IsVerified bool
 }
 
-// Equal reports whether s and other list the same services.
+// Equal reports whether s and other are the same.
 func (s Services) Equal(other Services) bool {
-	return slices.Equal(s.Passing, other.Passing) && slices.Equal(s.Failing, other.Failing)
+	return slices.Equal(s.Needs, other.Needs) && s.IsAtGate == other.IsAtGate &&
+		s.IsVerified == other.IsVerified
 }
 
-// updatedBy returns the services of a node that is still to start, according to a new answer.
-func (s Services) updatedBy(current checks.Services, isApproved bool) Services {
-	passing, failing := current.Names()
-	if !isApproved {
-		return Services{Passing: passing, Failing: failing}
+// WatchesAny reports whether any service was serving.
+func (s Services) WatchesAny() bool {
+	return slices.ContainsFunc(s.Needs, Need.isWatched)
+}
+
+// watches reports whether the named service was serving.
+func (s Services) watches(name string) bool {
+	key := checks.ServiceKeyOf(name)
+	return slices.ContainsFunc(s.Needs, func(n Need) bool {
+		return n.isWatched() && checks.ServiceKeyOf(n.Name) == key
+	})
+}
+
+// haveAllPassed reports whether each service had a passing instance.
+func (s Services) haveAllPassed() bool {
+	return !slices.ContainsFunc(s.Needs, func(n Need) bool { return n.Passing == 0 })
+}
+
+// awaited returns the needs by which a wait judges the node.
+func (s Services) awaited() []Need {
+	if s.IsVerified {
+		return nil
+	}
+	return slices.DeleteFunc(slices.Clone(s.Needs), func(n Need) bool { return !n.isWatched() })
+}
+
+// needsFor returns the needs of a node that has these services and is about to start. old is
+// Terms.OldServices.
+func needsFor(current checks.Services, old *Services) []Need {
+	if old != nil && !old.IsVerified {
+		return old.Needs // the run that is rolled back may have left the services worse
 	}
 
-	// The gate may have drained or stopped services, which have to come back.
-	passing = slices.Concat(passing, current.NotPassing(s.Passing))
-	slices.Sort(passing)
-	return Services{Passing: passing, Failing: current.NotPassing(s.Failing)}
-}
-
-// addDeregistered looks for a node that differs from all others only in that it lacks services, and
-// counts those as failing there. A service that an earlier attempt broke may have deregistered, and
-// then leaves no other trace. all has the services of each node that may still start.
-func addDeregistered(all []*Services) {
-	numNodes := make(map[string]int)
-	for _, s := range all {
-		for _, name := range slices.Concat(s.Passing, s.Failing) {
-			numNodes[strings.ToLower(name)]++
+	needs := make([]Need, 0, len(current.All))
+	for _, service := range current.All {
+		if old == nil || old.watches(service.Name) { // a rollback may remove what that run added
+			needs = append(needs, Need{Name: service.Name, Count: service.Count(), IsMixed: service.IsMixed})
 		}
 	}
-
-	var onAllButOne []string
-	for name, count := range numNodes {
-		if count == len(all)-1 && count > 1 {
-			onAllButOne = append(onAllButOne, name)
-		}
-	}
-	slices.Sort(onAllButOne)
-
-	isNotOnAll := func(name string) bool { return numNodes[strings.ToLower(name)] < len(all) }
-	for _, s := range all {
-		if !slices.ContainsFunc(slices.Concat(s.Passing, s.Failing), isNotOnAll) {
-			s.Failing = slices.Concat(s.Failing, onAllButOne)
-		}
-	}
+	return needs
 }
 
-// A failures value stands for the set of services that are failing on a node before its batch, apart
-// from those that fail on all selected nodes. A classifier numbers the sets.
-type failures int
+// higherNeeds returns one need for each service in a or b, which is the higher of the two.
+func higherNeeds(a, b []Need) []Need {
+	all := slices.Concat(a, b)
+	slices.SortStableFunc(all, func(x, y Need) int {
+		return cmp.Compare(checks.ServiceKeyOf(x.Name), checks.ServiceKeyOf(y.Name))
+	})
 
-const (
-	noFailures failures = 0
-
-	// rareFailures stands for all sets beyond the first few, so that a queue has only a few lanes.
-	rareFailures failures = 16
-)
-
-// A classifier finds the failures of nodes. The zero value is for a run that watches no services.
-type classifier struct {
-	isCommon map[string]bool     // whether a service, in lower case, is failing on all selected nodes
-	numbers  map[string]failures // by the joined names in the set
-}
-
-// newClassifier returns the classifier for nodes with these services.
-func newClassifier(all []Services) classifier {
-	numFailing := make(map[string]int)
-	for _, s := range all {
-		for _, name := range s.Failing {
-			numFailing[strings.ToLower(name)]++
+	var merged []Need
+	for _, need := range all {
+		last := len(merged) - 1
+		if last < 0 || checks.ServiceKeyOf(merged[last].Name) != checks.ServiceKeyOf(need.Name) {
+			merged = append(merged, need)
+			continue
 		}
+		merged[last].Count = merged[last].Max(need.Count)
+		merged[last].IsMixed = merged[last].IsMixed || need.IsMixed
 	}
-
-	c := classifier{isCommon: make(map[string]bool), numbers: make(map[string]failures)}
-	for name, count := range numFailing {
-		c.isCommon[name] = count == len(all)
-	}
-	return c
-}
-
-// failuresOf returns the failures of a node with these services.
-func (c classifier) failuresOf(s Services) failures {
-	var names []string
-	for _, name := range s.Failing {
-		if lower := strings.ToLower(name); !c.isCommon[lower] {
-			names = append(names, lower)
-		}
-	}
-	if names == nil {
-		return noFailures
-	}
-
-	slices.Sort(names)
-	set := strings.Join(names, "\x00")
-	if c.numbers[set] == noFailures {
-		c.numbers[set] = min(failures(len(c.numbers)+1), rareFailures)
-	}
-	return c.numbers[set]
-}
-
-// canaries counts the successes on nodes that were serving before their batch, by their failures.
-//
-// A success does not show that the command spares a service that was failing anyway, perhaps because
-// an earlier attempt broke it. So it counts only for nodes that have the same failures.
-type canaries [rareFailures + 1]int
-
-// of returns how many canaries a node with these failures has had.
-func (c *canaries) of(f failures) int {
-	if f == noFailures || f == rareFailures {
-		return c[noFailures]
-	}
-	return c[noFailures] + c[f]
+	return merged
 }

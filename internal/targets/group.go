@@ -9,6 +9,7 @@ import (
 	"github.com/consulexec/consulexec/internal/deploygroup"
 	"github.com/consulexec/consulexec/internal/nodes"
 	"github.com/consulexec/consulexec/internal/recordstore"
+	"github.com/consulexec/consulexec/internal/rollout"
 	"github.com/consulexec/consulexec/internal/settings"
 )
 
@@ -127,6 +128,14 @@ func (e earlierRuns) hadCheck(name string) bool {
 		return change.IsSuspect && change.AreOf(e.cfg.Service) && change.HadCheck
 	}
 	return e.cfg.Service != "" && (mayHaveLostIt(e.changed.Of(name)) || mayHaveLostIt(e.wasChanged.Of(name)))
+}
+
+// servicesOf returns the value for [rollout.Terms.OldServices].
+func (e earlierRuns) servicesOf(name string) *rollout.Services {
+	if e.rolledBack == nil {
+		return nil
+	}
+	return e.rolledBack.ServicesForRollback(name)
 }
 
 // suspectProviders returns the suspects that the floor treats as nodes of the service, even if they

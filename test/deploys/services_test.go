@@ -23,6 +23,7 @@ const (
 	lostMail = "service mail was passing before the command"
 
 	seesNoCheck = "has a health check that the token may read"
+	notWatched  = "already critical, and so not watched: "
 )
 
 var (
@@ -116,23 +117,29 @@ func TestRolloutHaltsIfAnyServiceOfItsNodeIsLost(t *testing.T) {
 	}
 }
 
-func TestServiceNeedsOnePassingInstanceAgain(t *testing.T) {
+func TestServiceMayComeBackInAnotherForm(t *testing.T) {
 	t.Parallel()
 	second := exectest.WithServiceInstance("smtp-2", mail)
-	tests := map[string]struct{ before, during change }{
+	tests := map[string]struct {
+		before, during change
+		warnings       []string
+	}{
 		"under a new ID":  {during: leaves(hasWeb, second)},
 		"in another case": {during: leaves(hasWeb, exectest.WithService("MAIL"))},
 		"late": {during: func(f *fleet, node string) {
 			f.SetServices(node)
 			f.after(healthyDeadline-2*time.Second, func() { f.SetServices(node, hasWeb, hasMail) })
 		}},
-		"one of two": {
-			before: leaves(hasWeb, hasMail, second),
-			during: func(f *fleet, node string) { f.SetHealth(node, "smtp", api.HealthCritical) },
+		"with more instances": {during: leaves(hasWeb, hasMail, second)},
+		"better":              {before: setsMail(api.HealthWarning), during: setsMail(api.HealthPassing)},
+		"with its warning":    {before: setsMail(api.HealthWarning), during: setsMail(api.HealthWarning)},
+		"unless it was critical": {
+			before:   setsMail(api.HealthCritical),
+			during:   leaves(hasWeb),
+			warnings: []string{notWatched + "mail on n1, n2, n3, and 1 more"},
 		},
-		"unless it was failing": {before: setsMail(api.HealthCritical), during: leaves(hasWeb)},
-		"unless it is new":      {before: leaves(hasWeb), during: mailLosses["broken under a new ID"]},
-		"unless Nomad runs it":  {before: mailLosses["left to Nomad"], during: leaves(hasWeb)},
+		"unless it is new":     {before: leaves(hasWeb), during: mailLosses["broken under a new ID"]},
+		"unless Nomad runs it": {before: mailLosses["left to Nomad"], during: leaves(hasWeb)},
 	}
 	for name, test := range tests {
 		runOnMixedFleet(t, name, func(_ *testing.T, f *fleet) {
@@ -146,7 +153,7 @@ func TestServiceNeedsOnePassingInstanceAgain(t *testing.T) {
 			patch := f.patch("patch").mustSucceed()
 
 			patch.checkBatches("n1 | n2 n3 n4")
-			patch.checkWarnings()
+			patch.checkWarnings(test.warnings...)
 		})
 	}
 }
@@ -164,55 +171,9 @@ func TestServiceWithoutACheckMustStayRegistered(t *testing.T) {
 	})
 }
 
-func TestNodeWithAFailingServiceIsACanaryOnlyForItsLike(t *testing.T) {
-	t.Parallel()
-	tests := map[string]struct{ noMail, noWeb, want string }{
-		"one node":            {noMail: "n1", want: "n1 | n2 | n3 n4"},
-		"a later node":        {noMail: "n3", want: "n1 | n2 n3 n4"},
-		"all nodes":           {noMail: "n1 n2 n3 n4", want: "n1 | n2 n3 n4"},
-		"most nodes":          {noMail: "n1 n2 n3", want: "n1 | n2 n3 | n4"},
-		"different services":  {noMail: "n1", noWeb: "n2", want: "n1 | n2 | n3 | n4"},
-		"one beside a common": {noMail: "n1 n2 n3 n4", noWeb: "n1", want: "n1 | n2 | n3 n4"},
-		"a later one as well": {noMail: "n1 n2 n3 n4", noWeb: "n4", want: "n1 | n2 n3 n4"},
-	}
-	for name, test := range tests {
-		runOnMixedFleet(t, name, func(t *testing.T, f *fleet) {
-			for node := range strings.FieldsSeq(test.noMail) {
-				f.SetHealth(node, mail, api.HealthCritical)
-			}
-			for node := range strings.FieldsSeq(test.noWeb) {
-				f.SetHealth(node, service, api.HealthCritical)
-			}
-
-			var planned []string
-			for _, batch := range f.planPatch().Batches {
-				planned = append(planned, strings.Join(batch, " "))
-			}
-			if got := strings.Join(planned, " | "); got != test.want {
-				t.Errorf("the plan has the batches %q, want %q", got, test.want)
-			}
-			f.patch("patch").mustSucceed().checkBatches(test.want)
-		})
-	}
-
-	runOnMixedFleet(t, "in a repeated call", func(_ *testing.T, f *fleet) {
-		f.SetHealth("n1", mail, api.HealthCritical)
-		c := f.newCaller()
-		c.start("patch", "v1", with(patching, atAck("n1", c.cancel))...).mustFail(context.Canceled)
-		f.SetHealth("n1", mail, api.HealthPassing)
-
-		f.patch("patch").mustSucceed().checkBatches("n2 | n3 n4")
-	})
-	runOnMixedFleet(t, "other services are no failure", func(_ *testing.T, f *fleet) {
-		f.SetServices("n1", exectest.WithService("db"))
-
-		f.patch("patch").mustSucceed().checkBatches("n1 | n2 n3 n4")
-	})
-}
-
-func (f *fleet) planPatch() *consulexec.Plan {
+func (f *fleet) planPatch(more ...consulexec.Option) *consulexec.Plan {
 	f.t.Helper()
-	plan, err := f.newCaller().prepare("patch", "v1", patching...).Plan(f.t.Context())
+	plan, err := f.newCaller().prepare("patch", "v1", with(patching, more...)...).Plan(f.t.Context())
 	must(f.t, err)
 	return plan
 }
@@ -338,18 +299,6 @@ func TestRolloutWarnsOnlyIfNoSelectedNodeHasAServiceCheck(t *testing.T) {
 	})
 }
 
-func TestRollbackWatchesNoOtherService(t *testing.T) {
-	t.Parallel()
-	withMixedFleet(t, func(_ *testing.T, f *fleet) {
-		f.patch("patch").mustSucceed()
-		f.on("v0", leaves(hasWeb).script())
-
-		rollback := f.start("undo", "v0", with(patching, consulexec.WithRollbackOf("patch"))...)
-
-		rollback.mustSucceed().checkWarnings()
-	})
-}
-
 func TestRunOfAnEarlierReleaseWatchesNoServices(t *testing.T) {
 	t.Parallel()
 	withMixedFleet(t, func(t *testing.T, f *fleet) {
@@ -390,28 +339,14 @@ func TestServicesAreWatchedIfTheListOfTheWebUIIsBlocked(t *testing.T) {
 func TestBatchDoesNotStartIfItsServicesCannotBeRead(t *testing.T) {
 	t.Parallel()
 	withMixedFleet(t, func(_ *testing.T, f *fleet) {
-		readsSecondNode := func(r *http.Request) bool {
-			return testutil.ListsServices(r) && strings.Contains(r.URL.Query().Get("filter"), "n2")
+		readsLaterNodes := func(r *http.Request) bool {
+			return testutil.ListsServices(r) && strings.ContainsAny(r.URL.Query().Get("filter"), "234")
 		}
-		f.on("v1", causes(exectest.Fault{Match: readsSecondNode, Do: exectest.RefuseConnection}))
+		f.on("v1", causes(exectest.Fault{Match: readsLaterNodes, Do: exectest.RefuseConnection}))
 
 		f.patch("", oneByOne).mustFail().checkErrorSays("Consul has failed for more than 30s")
 
 		f.checkReleases("v1 v0 v0 v0")
-	})
-}
-
-func TestNodesWithManyDifferentFailuresAreNoCanaries(t *testing.T) {
-	t.Parallel()
-	withFleet(t, 20, func(t *testing.T, f *fleet) {
-		for _, node := range f.names {
-			f.SetServices(node, hasWeb, exectest.WithService("backup-"+node))
-			f.SetHealth(node, "backup-"+node, api.HealthCritical)
-		}
-
-		if batches := f.planPatch().Batches; len(batches) != len(f.names) {
-			t.Errorf("the plan has the batches %q, want one for each node", batches)
-		}
 	})
 }
 

@@ -68,7 +68,9 @@ func releasedSelections() []releasedRecord {
 			wantContinueErr: consulexec.ErrHalted,
 			wantStarted:     "n01",
 			wantStopped:     "stopped; n01: unhealthy, n02: skipped, n03: skipped",
-			successors:      []successor{{options: checked(rollbackOfRun), wantBatches: "n01"}},
+			successors: []successor{
+				{options: checked(rollbackOfRun), wantBatches: "n01", wantErr: "service cache was passing"},
+			},
 		},
 		{
 			// Only the record says that n01 had a check.
