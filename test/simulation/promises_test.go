@@ -778,14 +778,14 @@ func successWaitsForHealth(c *checker, h *history) {
 }
 
 func failingServiceMakesNoCanary(c *checker, h *history) {
-	c.promises("Without a service: A node on which a service was already failing is a canary only for " +
-		"nodes on which the same services are failing.")
+	c.promises("Without a service: A node on which some service has no passing instance is no canary " +
+		"for nodes without such a service.")
 	if !h.limits.allServices || h.limits.batches[0] != "1" || !h.hasServiceChecks() {
 		return
 	}
 
 	for _, b := range h.batches() {
-		if c.except(b.call.release == rollback, "Without a service: A rollback watches no services") {
+		if c.except(b.call.release == rollback, "Without a service: A rollback keeps the baseline of a node") {
 			continue
 		}
 		healthy := where(b.starts, h.hadPassingService)
@@ -797,7 +797,7 @@ func failingServiceMakesNoCanary(c *checker, h *history) {
 }
 
 func otherServicesCountOnlyOnce(c *checker, h *history) {
-	c.promises("Without a service: The services count only until a wait first finds their node healthy")
+	c.promises("Without a service: Until a wait first finds a node healthy, each service there needs")
 	if !h.limits.allServices {
 		return
 	}
