@@ -22,6 +22,8 @@ import (
 const (
 	inputWarning = "warning: standard input has data, …</dev/null…-stdin-file=-…\n"
 	inputRefusal = "nothing ran: standard input …</dev/null…-stdin-file=-…\n"
+
+	readerRefusal = "nothing ran: …-stdin-file=FILE…-stdin-file=- …-stdin-file=/dev/null……"
 )
 
 // forEachShell runs test in parallel for bash and dash.
@@ -119,6 +121,7 @@ func TestOrdinaryCallersRunEveryCommand(t *testing.T) {
 		{name: "wrappers", script: inLoop(`timeout 600 flock . env consul-exec x`), runs: 3, warnings: 2},
 		{name: "dry run", script: inLoop(`consul-exec -dry-run x`), warnings: 2},
 		{name: "remote pipeline", script: inLoop(`consul-exec 'date | tee f'`), runs: 3, warnings: 2},
+		{name: "tee as text", script: inLoop(`consul-exec 'pgrep -f "tee app.log"'`), runs: 3, warnings: 2},
 		{
 			name:  "git hook",
 			needs: "git",
@@ -167,7 +170,6 @@ func TestOrdinaryCallersRunEveryCommand(t *testing.T) {
 func TestInputThatIsMeantForTheCommandIsRefused(t *testing.T) {
 	t.Parallel()
 
-	const function = `f() { consul-exec "$@" || exit; }; `
 	scripts := map[string]string{
 		"pipe":                   `echo new | consul-exec x`,
 		"file":                   `consul-exec x <hosts`,
@@ -175,9 +177,6 @@ func TestInputThatIsMeantForTheCommandIsRefused(t *testing.T) {
 		"wrapper script":         `echo 'consul-exec "$@" || exit' >wrapper; echo new | $SHELL wrapper x`,
 		"pipe inside a loop":     `cat hosts | while read -r host; do echo new | consul-exec x || exit; done`,
 		"caller without input":   `exec <&-; echo new | consul-exec x`,
-		"function that stores":   function + `echo new | f 'cat >app.conf'`,
-		"function without shell": function + `echo new | f -shell=false tee app.conf`,
-		"here-document":          "consul-exec 'sudo tee app.conf' <<END || exit\nnew\nEND",
 		"hook that ends in exec": `echo 'exec consul-exec x' >hook; echo ref | $SHELL hook`,
 		"script before it reads": `echo 'consul-exec x || exit' >script; $SHELL script <hosts`,
 	}
@@ -188,6 +187,55 @@ func TestInputThatIsMeantForTheCommandIsRefused(t *testing.T) {
 			checkOutcome(t, newCaller(t, cluster, shell, script), outcome{status: 1, stderr: inputRefusal})
 			checkRuns(t, cluster, 0)
 		})
+	}
+}
+
+func TestCommandThatReadsItsInputNeverRunsWithoutIt(t *testing.T) {
+	t.Parallel()
+
+	const function = `f() { consul-exec "$@" || exit; }; `
+	scripts := map[string]string{
+		"no input":               `consul-exec 'cat >app.conf'`,
+		"null device":            `consul-exec 'cat >app.conf' </dev/null`,
+		"own pipe":               `echo new | consul-exec 'cat >app.conf'`,
+		"here-document":          "consul-exec bash <<END || exit\ntouch ran\nEND",
+		"function":               function + `base64 hosts | f 'base64 -d >app.conf'`,
+		"function without shell": function + `echo new | f -shell=false tee app.conf`,
+		"loop":                   `cat hosts | while read -r host; do consul-exec tar xz || exit; done`,
+		"input for a flag":       `consul-exec -nodes-file=- 'cat >app.conf' <hosts`,
+		"other shell":            `consul-exec -shell=/bin/bash 'cat >app.conf'`,
+		"dry run":                `consul-exec -dry-run 'cat >app.conf'`,
+	}
+	for name, script := range scripts {
+		forEachShell(t, name, func(t *testing.T, shell string) {
+			cluster := fixture.NewCluster(t, fixture.AnsweringNode("a", "", 0))
+
+			got := runToEnd(t, newCaller(t, cluster, shell, script))
+			if got.status != 1 {
+				t.Errorf("status %d, want 1", got.status)
+			}
+			fixture.CheckMatches(t, "stderr", got.stderr, readerRefusal)
+			fixture.CheckOmits(t, "stderr", got.stderr, "</dev/null", "app.conf")
+			checkRuns(t, cluster, 0)
+		})
+	}
+}
+
+func TestCommandThatReadsItsInputRunsAsAdvised(t *testing.T) {
+	t.Parallel()
+
+	for _, script := range []string{
+		`consul-exec -stdin-file=hosts 'cat >app.conf'`,
+		`echo new | consul-exec -stdin-file=- 'cat >app.conf'`,
+		`consul-exec -stdin-file=/dev/null 'cat >app.conf'`,
+
+		// Neither a script nor another language is examined.
+		`echo 'cat >app.conf' | consul-exec -`,
+		`consul-exec -shell=/usr/bin/python3 'sort | patch'`,
+	} {
+		cluster := fixture.NewCluster(t, fixture.AnsweringNode("a", "", 0))
+		checkOutcome(t, newCaller(t, cluster, "sh", script), outcome{stdout: fixture.AnyText})
+		checkRuns(t, cluster, 1)
 	}
 }
 

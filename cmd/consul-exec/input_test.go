@@ -56,7 +56,7 @@ func TestIgnoredInputIsRefusedAndNotConsumed(t *testing.T) {
 			}
 
 			cluster := fixture.NewCluster(t, fixture.AnsweringNode("a", "", 0))
-			cmd := newCommand(t, cluster.URL, "-format="+test.format, "cat >app.conf")
+			cmd := newCommand(t, cluster.URL, "-format="+test.format, "x")
 			cmd.Stdin = input
 			detachFromTerminal(cmd)
 			checkOutcome(t, cmd, test.want)
@@ -91,7 +91,7 @@ func TestLateInputIsReportedWithoutATerminal(t *testing.T) {
 		cluster := exectest.NewServer(exectest.Node("a", exectest.Run(writeInput)))
 		defer cluster.Close()
 
-		cmd := newCommand(t, cluster.URL, append(strings.Fields(flags), "cat >app.conf")...)
+		cmd := newCommand(t, cluster.URL, append(strings.Fields(flags), "x")...)
 		cmd.Stdin = input
 		detachFromTerminal(cmd)
 		want := outcome{status: 3, stdout: fixture.AnyText, stderr: "standard input got data…\n"}

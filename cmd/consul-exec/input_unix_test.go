@@ -18,11 +18,11 @@ func TestIgnoredInputIsRefusedOnATerminal(t *testing.T) {
 		script  string // "$0" is the program
 		refusal string // a part of the error; empty if there is none
 	}{
-		{name: "file", script: `"$0" bash -s <"$0"`, refusal: "has data"},
-		{name: "dry run", script: `"$0" -dry-run bash -s <"$0"`, refusal: "has data"},
+		{name: "file", script: `"$0" x <"$0"`, refusal: "has data"},
+		{name: "dry run", script: `"$0" -dry-run x <"$0"`, refusal: "has data"},
 		{
 			name:    "open pipe",
-			script:  `mkfifo pipe; "$0" 'cat >app.conf' <>pipe >log`,
+			script:  `mkfifo pipe; exec "$0" x <>pipe >log`,
 			refusal: "is an open pipe",
 		},
 		{name: "answers", script: `yes | "$0" -confirm x`, refusal: "only from the terminal"},
@@ -33,7 +33,7 @@ func TestIgnoredInputIsRefusedOnATerminal(t *testing.T) {
 		{name: "log", script: `"$0" x <"$0" 2>log` + showLog, refusal: "has data"},
 		{
 			name:    "late input and a log",
-			script:  `(sleep .3; echo new) | "$0" 'cat >app.conf' >log 2>&1` + showLog,
+			script:  `(sleep .3; echo new) | "$0" x >log 2>&1` + showLog,
 			refusal: "the command does not get it",
 		},
 		{name: "closed pipe and a log", script: `true | "$0" x >log 2>&1`},

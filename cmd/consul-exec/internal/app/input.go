@@ -3,8 +3,6 @@ package app
 import (
 	"errors"
 	"os"
-	"regexp"
-	"strings"
 	"time"
 
 	"github.com/consulexec/consulexec/cmd/consul-exec/internal/cmdline"
@@ -12,9 +10,11 @@ import (
 )
 
 // Unlike ssh, the program passes its standard input to the command only on request, so `echo new |
-// consul-exec 'cat >app.conf'` would empty app.conf. This file detects input that the command would
+// consul-exec ./import` would import nothing. This file detects input that the command would
 // not receive. Such input is an error only if it is meant for the command. Other input, such as the
 // rest of a script or the lines of a loop, causes a warning at most, and no delay.
+//
+// A command that evidently reads its input does not get this far: package cmdline refuses it.
 
 // inputTimeout is how long to wait for data on an open pipe. It is long enough for the parent
 // process to close a pipe that it does not need.
@@ -27,24 +27,6 @@ const inputAdvice = "the command does not get it: " +
 const inputWarning = "warning: standard input has data, but " + inputAdvice
 
 var errLateInput = errors.New("standard input got data during the run, but " + inputAdvice)
-
-// storesInputPattern matches a command that evidently stores its input. It recognizes the worst
-// mistakes where the input only looks inherited: in a shell function, or in a here-document of dash.
-var storesInputPattern = regexp.MustCompile(
-	`^(` + noInput + `/dev/stdin\b|` +
-		commandStart + `(cat(\s+-)?\s*>[^&<]|tee\s+[^\s;&|<]|crontab( +-u *\S+)? +-($|[\s;'"])))` +
-		`[^<;|\n]*($|[;|\n]|&&)`) // no < after it either, as in "cat >FILE <<END"
-
-// These are parts of storesInputPattern.
-const (
-	// noInput matches text without a pipe or <.
-	noInput = `([^|<]|\|\|)*`
-
-	// commandStart matches what may precede the name of a program, so that the name does not count as
-	// an argument, as in "journalctl -o cat >FILE", or in a process substitution, as in ">(tee FILE)".
-	commandStart = `(` + noInput + `([;&{\n'"]|\|\|))?[\s(]*` +
-		`((sudo|doas|env|exec|if|then|else|sh -c)( +-\S+( +[\w.-]+)?)* +)*([\w/.]*/)?`
-)
 
 // A lateInput says what follows if standard input has data when the run has ended.
 type lateInput int
@@ -76,18 +58,14 @@ func (a *App) checkIgnoredInput() error {
 }
 
 // isInputForCommand reports whether standard input is meant for the command, rather than for the caller.
+//
+// The rule misses input that reaches the program through a function or a wrapper, but leave it as it is.
+// Each of these changes either lost input or refused correct scripts: a special case for process
+// substitution, another for a pipe of our own user, only a warning for an unknown origin, and accepting
+// /dev/null as the input of -stdin-file=-.
 func (a *App) isInputForCommand() bool {
-	if storesInput(a.Config) {
-		return true
-	}
-
 	origin := stdin.OriginOf(a.Stdin)
 	return origin == stdin.Own || (origin == stdin.Unknown && a.hasTerminal())
-}
-
-func storesInput(cfg *cmdline.Config) bool {
-	words := append([]string{cfg.Command}, cfg.Args...) // with -shell=false, Args has the whole command
-	return storesInputPattern.MatchString(strings.Join(words, " "))
 }
 
 // refuseInput returns an error if standard input has data, or gets some within inputTimeout.

@@ -9,6 +9,7 @@ import (
 	"strings"
 
 	"github.com/consulexec/consulexec"
+	"github.com/consulexec/consulexec/cmd/consul-exec/internal/readsinput"
 	"github.com/consulexec/consulexec/cmd/consul-exec/internal/textfile"
 )
 
@@ -84,10 +85,11 @@ func (p *parser) setCommand(words []string) error {
 		p.cfg.Args = words
 		p.addOption(consulexec.WithShell("/bin/sh")) // the agent's $SHELL may be nologin
 		p.addOption(consulexec.WithArgs(words...))
+		return p.checkNeededInput(readsinput.InArgs(words))
 	default:
 		p.cfg.Command = command
+		return p.checkNeededInput(readsinput.InCommand(command, p.cfg.Shell))
 	}
-	return nil
 }
 
 // possibleNode returns the value for [Config.PossibleNode], given the words of the command.

@@ -96,6 +96,18 @@ func (p *parser) setInput(input string) error {
 	return nil
 }
 
+// checkNeededInput refuses a command that would run without the input that it reads. reader is the
+// program in the command that reads it, or "". Our own standard input does not matter, because
+// `consul-exec 'cat >app.conf'` would empty app.conf whatever that input is.
+func (p *parser) checkNeededInput(reader string) error {
+	if reader == "" || p.cfg.StdinBytes != nil {
+		return nil
+	}
+	return fmt.Errorf("nothing ran: %s in the command reads standard input, but would get none: "+
+		"before the command, add -stdin-file=FILE to send a file, -stdin-file=- to pass on your own "+
+		"input, or -stdin-file=%s if empty input is what you want", reader, os.DevNull)
+}
+
 // checkEmptyInput returns an error unless the file of -stdin-file, which had no data, is empty on
 // purpose. Otherwise `false | consul-exec -stdin-file=- 'cat >app.conf'` would empty app.conf.
 func (p *parser) checkEmptyInput() error {
