@@ -154,9 +154,20 @@ func TestLostStderrOfANodeFailsTheProgram(t *testing.T) {
 		}
 		p.check(t,
 			call{flags: "-format=raw -nodes=noisy", status: 255, stdout: "conf\n"},
-			call{flags: "-format=raw -nodes=warns", status: 255, stdout: binaryOutput},
 			call{flags: "-format=raw -nodes=web-1 -verbose", stdout: "up\n"},
 			call{flags: "-format=json -nodes=noisy", stdout: anyText},
+		)
+	}, printsOnStderr("noisy", "careful\n"))
+}
+
+func TestFailureOfTheRunWinsOverLostStderr(t *testing.T) {
+	withFleet(t, func(t *testing.T, p program) {
+		p.stderr = fullDisk{}
+		p.check(t,
+			call{flags: "-stderr -nodes=warns", status: 2, stdout: anyText},
+			call{flags: "-stderr -nodes=noisy,fails -format=group", status: 2, stdout: anyText},
+			call{flags: "-stderr -nodes=noisy,down-1", status: 3, stdout: anyText},
+			call{flags: "-format=raw -nodes=warns", status: 3, stdout: binaryOutput},
 		)
 	}, printsOnStderr("noisy", "careful\n"))
 }
