@@ -71,6 +71,19 @@ const conditionalMark = "consulexec_conditional_"
 
 var errEncoding = errors.New("has a NUL byte or is not UTF-8: save the file as UTF-8")
 
+var errQuotedDefault = errors.New("the value has a quote inside a default, which a shell would remove " +
+	`but Compose would keep: put double quotes only around the whole value, as in A="${A:-my app}", ` +
+	`and write \" for a double quote that belongs to it`)
+
+// defaultTokenPattern matches the parts of a value that matter to hasQuoteInDefault. Its group is not
+// empty at the start of a reference that supplies a text, such as ${NAME:-default} or ${NAME:+other}.
+var defaultTokenPattern = regexp.MustCompile(`\$\{(\w+:?[-+])?|[}"']`)
+
+// nestedQuotesPattern matches the start of an assignment such as A="${A:-"my app"}", in which Compose
+// takes the second quote for the end of the value.
+var nestedQuotesPattern = regexp.MustCompile(
+	assignmentStart + blank + `*"(?:\\.|[^"\\\n])*\$\{\w+:?[-+](?:\\.|[^}"\\\n])*".*\}`)
+
 // A doubt is a form of value that has more than one plausible meaning, unless it is in single quotes.
 type doubt struct {
 	pattern *regexp.Regexp // matches the value with its quotes
@@ -139,6 +152,9 @@ func (p *parser) assign(text string) (length int, err error) {
 	if line, _, _ := strings.Cut(text, "\n"); match == nil && !isText(line) {
 		return 0, errEncoding
 	}
+	if match == nil && nestedQuotesPattern.MatchString(text) {
+		return 0, errQuotedDefault
+	}
 	if match == nil && quotedStartPattern.MatchString(text) {
 		return 0, errors.New("the value lacks its closing quote, or text follows that quote")
 	}
@@ -157,6 +173,8 @@ func (p *parser) assign(text string) (length int, err error) {
 		// Package dotenv would take the end of 'C:\dir\' for an escaped quote.
 		p.variables[name] = value[1 : len(value)-1]
 		return len(lines), nil
+	case !strings.HasPrefix(value, `"`) && hasQuoteInDefault(value):
+		return 0, errQuotedDefault
 	}
 
 	if cause := findDoubt(lines, value, comment); cause != "" {
@@ -167,6 +185,27 @@ func (p *parser) assign(text string) (length int, err error) {
 
 func isText(text string) bool {
 	return utf8.ValidString(text) && !strings.Contains(text, "\x00")
+}
+
+// hasQuoteInDefault reports whether value has a quote inside a reference such as ${NAME:-default}.
+func hasQuoteInDefault(value string) bool {
+	depth := 0 // the references that are open, from the outermost default on
+	for _, match := range defaultTokenPattern.FindAllStringSubmatch(value, -1) {
+		token, beginsDefault := match[0], match[1] != ""
+		if depth == 0 && !beginsDefault {
+			continue
+		}
+
+		switch token {
+		case `"`, "'":
+			return true
+		case "}":
+			depth--
+		default:
+			depth++
+		}
+	}
+	return false
 }
 
 // valueError returns an error that gives the cause, and tells how to make value literal.

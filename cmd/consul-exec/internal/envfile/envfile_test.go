@@ -137,12 +137,34 @@ func TestDefaultsAreThoseOfCompose(t *testing.T) {
 		`"${UNSET:-a b}-${SET}"`:       "a b-1",
 		`"\${UNSET:-a} \\${UNSET:-a}"`: `${UNSET:-a} \a`,
 		"'${UNSET:-a}'":                "${UNSET:-a}",
+
+		// Compose and a shell agree on these quotes, or they are outside the default.
+		`"${UNSET:-}"`:             "",
+		`"${UNSET:-it's \"a\"}"`:   `it's "a"`,
+		`${SET:?"is needed"}`:      "1",
+		`${UNSET:-a} # or "b"`:     "a",
+		`${UNSET:-${SET}} -Dk="v"`: `1 -Dk="v"`,
+		`'${UNSET:-"a"}'`:          `${UNSET:-"a"}`,
 	}
 	for text, want := range values {
 		got := make(map[string]string)
 		if err := Parse("SET=1\nEMPTY=\nA="+text, got); err != nil || got["A"] != want {
 			t.Errorf("A=%s gives %q, %v; want %q", text, got["A"], err, want)
 		}
+	}
+}
+
+func TestQuotedDefaultIsRefusedWithTheFormToWrite(t *testing.T) {
+	unsetenv(t, "B")
+
+	for _, value := range []string{
+		`${B:-"/srv/my secret"}`, `${B:-""}`, `${B-'secret'}`, `${SET:-"secret"}`, `${SET:+"secret"}`,
+		`/srv/${B:-my" "secret}/x`, `${B:-${B:-"secret"}}`, `${B:-${SET}"secret"}`, `${B:-"secret #1"}`,
+		`${B:-\"secret\"}`, `"${B:-"my secret"}"`, `"/srv/${B:-""}" # secret`,
+	} {
+		got := fmt.Sprint(Parse("SET=1\nexport A="+value, make(map[string]string)))
+		fixture.CheckMatches(t, value, got, `line 2: …quote inside a default…A="${A:-my app}"…`)
+		fixture.CheckOmits(t, value, got, "secret")
 	}
 }
 
