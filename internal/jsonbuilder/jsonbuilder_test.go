@@ -2,13 +2,15 @@
 
 //go:build !race
 
-package consulexec
+package jsonbuilder_test
 
 import (
 	"encoding/json"
 	"math/rand/v2"
 	"runtime"
 	"testing"
+
+	"github.com/consulexec/consulexec"
 )
 
 // The test measures allocations, so it is not parallel.
@@ -20,7 +22,7 @@ func TestLargeBinaryOutputIsCopiedFewTimes(t *testing.T) {
 	rand.NewChaCha8([32]byte{}).Read(random)
 
 	for name, output := range map[string][]byte{"random bytes": random, "NULs": make([]byte, 4<<20)} {
-		result := Result{Nodes: []NodeResult{{Node: "a", Output: output}}}
+		result := consulexec.Result{Nodes: []consulexec.NodeResult{{Node: "a", Output: output}}}
 
 		var before, after runtime.MemStats
 		runtime.ReadMemStats(&before)
