@@ -24,7 +24,10 @@ func describe(check checks.Check, context string) nodes.Check {
 
 	output := cmp.Or(check.Output, check.Notes)
 	if check.MayNotHaveRun() {
-		output = hasNotRun
+		if output != "" {
+			output += "; "
+		}
+		output += hasNotRun
 	}
 	if context != "" && output != "" {
 		context += ": "
