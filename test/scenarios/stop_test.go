@@ -369,6 +369,10 @@ func TestStopDuringTheWriteBeforeABatchPreventsIt(t *testing.T) {
 	}
 }
 
+func jobWrites(r *http.Request) bool {
+	return r.Method == "PUT" && strings.HasSuffix(r.URL.Path, "/job")
+}
+
 // The write of a job waits for an election, during which Stop writes its mark and dies. The lock
 // holder's own polls for the mark fail for longer.
 func TestStopDuringTheWriteOfAJobPreventsItsOffer(t *testing.T) {
@@ -378,9 +382,6 @@ func TestStopDuringTheWriteOfAJobPreventsItsOffer(t *testing.T) {
 			withCluster(t, uniformFleet(2, succeeds), func(t *testing.T, c *cluster) {
 				mark := recordFolder() + "stop"
 				var numJobs atomic.Int32
-				jobWrites := func(r *http.Request) bool {
-					return r.Method == "PUT" && strings.HasSuffix(r.URL.Path, "/job")
-				}
 				c.fail(jobWrites, func(w http.ResponseWriter, r *http.Request, next http.Handler) {
 					if int(numJobs.Add(1)) == earlierJobs+1 {
 						c.fail(exectest.Path("GET", "/v1/kv/"+mark), noLeader)
@@ -397,6 +398,37 @@ func TestStopDuringTheWriteOfAJobPreventsItsOffer(t *testing.T) {
 			})
 		})
 	}
+}
+
+// The time that a call waits for another holder of the lock says nothing about the speed of Consul.
+func TestStopDuringTheWriteOfAJobPreventsItsOfferAfterAWaitForTheLock(t *testing.T) {
+	t.Parallel()
+	nodes := []nodeSpec{node("a", sleeps(55*time.Second)), node("b", succeeds)}
+	withCluster(t, nodes, func(t *testing.T, c *cluster) {
+		acked := make(chan struct{})
+		onAck := consulexec.OnAck(func(string) { close(acked) })
+		holder := newExec(t, withRunToken(c.client(), withID, consulexec.WithNodes("a"), onAck)...)
+		checkNoError(t, holder.Start(t.Context()))
+		<-acked
+
+		mark := recordFolder() + "stop"
+		writeMark := func(w http.ResponseWriter, r *http.Request, next http.Handler) {
+			c.fail(exectest.Path("GET", "/v1/kv/"+mark), noLeader)
+			c.Put(mark, []byte("{}"))
+			time.Sleep(8 * time.Second)
+			next.ServeHTTP(w, r)
+		}
+		onLockWait := onEventOf(consulexec.EventLockWait, func(consulexec.Event) {
+			c.failTimes(1, jobWrites, writeMark)
+		})
+
+		_, err := c.run(withID, consulexec.WithNodes("b"), onLockWait)
+
+		checkErrorIs(t, err, consulexec.ErrStopped)
+		c.checkStartedOn("a")
+		_, err = holder.Wait()
+		checkNoError(t, err)
+	})
 }
 
 // Stop writes its mark and dies while the node misses the first offer. The second offer is due before the
