@@ -11,7 +11,8 @@ import (
 // This file applies Selection.Expression. Consul evaluates the expression, but its answer is arbitrary
 // for two kinds of agent: one that lacks a key (see package filter), and one that has not synced yet.
 // When an agent joins, the leader registers its node without metadata or tagged addresses. The agent
-// adds those up to a few seconds later.
+// adds those a few seconds later, or never if its token lacks node:write. A failed reload removes the
+// metadata again.
 
 // segmentKey is in the metadata of every agent that has synced.
 const segmentKey = "consul-network-segment"

@@ -24,7 +24,6 @@ type advisor struct {
 
 	// These fields make sure that each warning is issued only once.
 	undecided            []string // see catalog.Nodes.Undecided; nil after the warning
-	unsynced             []string // see targets.Found.Unsynced; nil after the warning
 	hasLookedForChecks   bool
 	hasWarnedOfNoCheck   bool
 	hasWarnedOfUntimed   bool
@@ -47,10 +46,6 @@ func (a *advisor) warnOfNodesAndChecks() {
 	if len(a.undecided) > 0 {
 		a.warn("", explain.Undecided(a.undecided))
 		a.undecided = nil
-	}
-	if len(a.unsynced) > 0 {
-		a.warn("", explain.Unsynced(a.unsynced))
-		a.unsynced = nil
 	}
 
 	toBeJudged := a.rollout.Health.ToBeJudged()

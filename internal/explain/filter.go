@@ -18,11 +18,3 @@ func MissingKeys(style optionname.Style, f filter.Filter, keys []filter.Key, nam
 	return Printable(fmt.Sprintf(format, strings.Join(quoted, " or "), JoinNames(names),
 		style.Whole("WithFilter", f.Skipping(keys)), style.Whole("WithFilter", f.Selecting(keys))))
 }
-
-// Unsynced returns a warning about nodes that a filter would have selected while the catalog lacked
-// their metadata.
-func Unsynced(names []string) string {
-	const format = "the filter leaves out %s, whose metadata is not in the catalog yet: " +
-		"an agent syncs it a few seconds after it starts"
-	return Printable(fmt.Sprintf(format, JoinNames(names)))
-}

@@ -15,7 +15,7 @@ import (
 
 // This file deals with the nodes that pass all other selectors, but for which WithFilter has no
 // answer; see [catalog.Doubt]. None of them may start. A node is "undecided" if the reason is a key
-// that it lacks, and "unsynced" if the catalog has none of its metadata yet.
+// that it lacks, and "unsynced" if the catalog has none of its metadata.
 
 // An undecidedNode would be selected only if a negative comparison counted as true for a missing key.
 type undecidedNode struct {
@@ -75,17 +75,15 @@ func (f Finder) addDoubtful(
 ) {
 	for _, name := range names {
 		doubt := doubts[name]
-		isAwaited := standingOf(name) >= catalog.Awaited
 		switch {
 		case !found.Agents.IsAlive(name) && f.cfg.DownPolicy() != rollout.ReportDown:
 			f.AddDown(found, name, nodes.AgentDown) // WithoutDown leaves it out, whatever the filter means
-		case !doubt.IsUnsynced():
+		case doubt.IsUnsynced():
+			f.AddDown(found, name, nodes.NotSynced) // it may match, and it may never sync
+		default:
+			isAwaited := standingOf(name) >= catalog.Awaited
 			node := undecidedNode{name: name, keys: doubt.MissingKeys, isAwaited: isAwaited}
 			found.undecided = append(found.undecided, node)
-		case isAwaited:
-			f.AddDown(found, name, nodes.NotSynced) // the run must not succeed without it
-		default:
-			found.Unsynced = append(found.Unsynced, name)
 		}
 	}
 }

@@ -1,7 +1,6 @@
 package integration
 
 import (
-	"slices"
 	"testing"
 
 	"github.com/hashicorp/consul/api"
@@ -59,22 +58,32 @@ func TestNoLiveNodeIsMissedWhileTheListsOfTheCatalogDisagree(t *testing.T) {
 	})
 }
 
-// The test removes a node's metadata from the catalog, as the leader does when the node's agent rejoins. The
-// agent repairs that within a minute, and the filter then leaves the node out all the same.
-func TestFilterSelectsNoNodeWhoseMetadataTheCatalogLacks(t *testing.T) {
+// The test removes a node's metadata from the catalog, as the leader does when the node's agent rejoins.
+// The agent cannot repair that, because its new token lacks node:write.
+func TestNodeWhoseMetadataTheCatalogLacksIsDown(t *testing.T) {
 	needsConsul(t)
 	nodes := devcluster.Nodes(1, 1)
-	nodes[0].Config = `node_meta { env = "dev" }`
-	nodes[1].Config = `node_meta { env = "prod" }`
-	client := startCluster(t, devcluster.Config{Nodes: nodes}).Client("server-1")
-	respellEntry(t, client.Catalog(), "client-1")
+	nodes[0].Config = `node_meta { hold = "false" }` // so that the cluster waits for its metadata
+	nodes[1].Config = `node_meta { hold = "true" }`
+	cluster := startCluster(t, devcluster.Config{Nodes: nodes})
+	client := cluster.Client("server-1")
 
-	names, err := targetsOfFilter(t, client, `Meta.env != "prod"`)
-
+	token, err := cluster.Token(agentRules + allReads)
 	checkErrorText(t, err, "")
-	if !slices.Equal(names, []string{"server-1"}) {
-		t.Errorf("the filter selects %q, want only server-1", names)
-	}
+	_, err = cluster.Client("client-1").Agent().UpdateAgentACLToken(token, nil)
+	checkErrorText(t, err, "")
+	respellEntry(t, client.Catalog(), "client-1")
+	unlessHeld := consulexec.WithFilter(`("hold" not in Meta or Meta.hold != "true")`)
+
+	result, _ := runRecorded(t, client, "true", unlessHeld)
+
+	checkStates(t, result, "client-1: down, server-1: exit 0")
+	checkErrorText(t, result.Err(), "client-1 (has not synced its metadata")
+
+	result, _ = runRecorded(t, client, "true", unlessHeld, consulexec.WithoutDown())
+
+	checkStates(t, result, "server-1: exit 0")
+	checkErrorText(t, result.Err(), "")
 }
 
 // respellEntry replaces a node's entry with one that has this spelling of its name, and no metadata. The

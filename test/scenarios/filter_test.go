@@ -15,12 +15,15 @@ import (
 // This file is about nodes for which WithFilter has no answer, because they lack a key or have not synced
 // their metadata. The conformance tests in test/integration cover the operators.
 
-var notInProduction = consulexec.WithFilter(`Meta.env != "prod"`)
+var (
+	notInProduction = consulexec.WithFilter(`Meta.env != "prod"`)
+	unlessOptedOut  = consulexec.WithFilter(`("env" not in Meta or Meta.env != "prod")`)
+)
 
 const (
 	refusedForEnv = `lacks the key "env"`
 	downForEnv    = `lacks the key "env", which the filter needs`
-	notSyncedYet  = "whose metadata is not in the catalog yet"
+	notSynced     = "has not synced its metadata"
 )
 
 // Besides a value, the key "env" of a node can be one of these.
@@ -104,55 +107,74 @@ func TestDryRunAndTargetsRefuseAFilterWithTheWholeAdvice(t *testing.T) {
 	})
 }
 
-func TestFilterOnMetadataSelectsNoAgentThatHasNotSynced(t *testing.T) {
-	tests := []struct {
-		filter      string
-		wantStates  string
-		wantWarning bool
-	}{
-		{filter: `Meta.env != prod`, wantStates: "n01: exit 0", wantWarning: true},
-		{filter: `env not in Meta or Meta.env != prod`, wantStates: "n01: exit 0", wantWarning: true},
-		{filter: `Meta.env matches dev`, wantStates: "n01: exit 0", wantWarning: true},
-		{filter: `Meta.env == dev`, wantStates: "n01: exit 0"},
-		{filter: `Node != x`, wantStates: "n01: exit 0, n02: exit 0"},
+func TestAgentThatHasNotSyncedIsDownIfConsulWouldSelectIt(t *testing.T) {
+	reported := func(name string, opts ...consulexec.Option) scenario {
+		return scenario{
+			name:       name,
+			nodes:      withAgents(uniformFleet(2, succeeds), hasWeb, 1),
+			before:     withEnvs("dev", unsynced),
+			options:    append(options{onFleet}, opts...),
+			wantStates: "n01: exit 0, n02: down",
+			wantErr:    "n02 (" + notSynced,
+		}
 	}
-	for _, test := range tests {
-		t.Run(test.filter, func(t *testing.T) {
-			withCluster(t, uniformFleet(2, succeeds), func(t *testing.T, c *cluster) {
-				withEnvs("dev", unsynced)(c)
-				var warnings string
-				onWarning := consulexec.OnEvent(func(event consulexec.Event) {
-					if event.Type == consulexec.EventWarning {
-						warnings += event.Err.Error()
-					}
-				})
-
-				result, err := c.run(onFleet, consulexec.WithFilter(test.filter), onWarning)
-
-				checkNoError(t, err)
-				checkStates(t, result, test.wantStates)
-				isNamed := strings.Contains(warnings, "n02")
-				checkFlag(t, "whether a warning names n02", isNamed, test.wantWarning)
-			})
-		})
+	leftOut := func(name string, opts ...consulexec.Option) scenario {
+		s := reported(name, opts...)
+		s.wantStates = "n01: exit 0"
+		s.wantErr = ""
+		return s
 	}
+	web := consulexec.WithService("web")
+	bothNodes := consulexec.WithNodes("n01", "n02")
 
 	runScenarios(t, []scenario{
+		reported("nodes opt out", unlessOptedOut),
+		reported("a negative comparison", notInProduction),
+		reported("matches", consulexec.WithFilter("Meta.env matches dev")),
+		reported("with an ID", unlessOptedOut, withID),
+		reported("with a gate", unlessOptedOut, approvingGate),
+		reported("the node is named", unlessOptedOut, bothNodes),
+		reported("it is named, but has no service", unlessOptedOut, bothNodes, web),
+
+		leftOut("Consul does not select it", consulexec.WithFilter("Meta.env == dev")),
+		leftOut("the node is excluded", unlessOptedOut, consulexec.WithoutNodes("n02")),
+		leftOut("the node is not named", unlessOptedOut, consulexec.WithNodes("n01")),
+		leftOut("the node lacks the service", unlessOptedOut, web),
+		leftOut("WithoutDown", unlessOptedOut, consulexec.WithoutDown()),
+		leftOut("WithoutDown, although it is named", unlessOptedOut, bothNodes, consulexec.WithoutDown()),
+
 		{
-			name:      "the error names the only match",
+			name:       "the filter needs no metadata",
+			nodes:      uniformFleet(2, succeeds),
+			before:     withEnvs("dev", unsynced),
+			options:    options{onFleet, consulexec.WithFilter("Node != x")},
+			wantStates: "n01: exit 0, n02: exit 0",
+		},
+		{
+			name:       "it is the only match",
+			nodes:      uniformFleet(2, succeeds),
+			before:     withEnvs("prod", unsynced),
+			options:    options{onFleet, unlessOptedOut},
+			wantStates: "n02: down",
+			wantErr:    "n02 (" + notSynced,
+			wantErrIs:  []error{consulexec.ErrNoTargets},
+		},
+		{
+			name:      "WithoutDown leaves out the only match",
 			nodes:     uniformFleet(2, succeeds),
 			before:    withEnvs("prod", unsynced),
-			options:   options{onFleet, notInProduction},
-			wantErr:   "n02, " + notSyncedYet,
+			options:   options{onFleet, unlessOptedOut, consulexec.WithoutDown()},
+			wantErr:   "n02 " + notSynced,
 			wantErrIs: []error{consulexec.ErrNoTargets},
 		},
 		{
-			name:      "the error of WithMinNodes names the node",
-			nodes:     uniformFleet(2, succeeds),
-			before:    withEnvs("dev", unsynced),
-			options:   options{onFleet, notInProduction, consulexec.WithMinNodes(2)},
-			wantErr:   "n02, " + notSyncedYet,
-			wantErrIs: []error{consulexec.ErrNoTargets},
+			name:       "WithMinNodes needs it",
+			nodes:      uniformFleet(2, succeeds),
+			before:     withEnvs("dev", unsynced),
+			options:    options{onFleet, unlessOptedOut, consulexec.WithMinNodes(2)},
+			wantStates: "n02: down",
+			wantErr:    "n02 (" + notSynced,
+			wantErrIs:  []error{consulexec.ErrNoTargets},
 		},
 		{
 			name:    "no agent has Consul's own key",
@@ -162,6 +184,85 @@ func TestFilterOnMetadataSelectsNoAgentThatHasNotSynced(t *testing.T) {
 			wantErr: refusedForEnv,
 		},
 	})
+}
+
+func TestPlanListsAnAgentThatHasNotSyncedWithTheLastingCauses(t *testing.T) {
+	t.Parallel()
+	withCluster(t, uniformFleet(2, succeeds), func(t *testing.T, c *cluster) {
+		withEnvs("dev", unsynced)(c)
+
+		plan, err := newExec(t, c.client(), onFleet, unlessOptedOut).Plan(t.Context())
+
+		checkNoError(t, err)
+		if len(plan.Down) != 1 || len(plan.Warnings) != 0 {
+			t.Fatalf("the plan has %v as down, and warns %q; want only n02 as down", plan.Down, plan.Warnings)
+		}
+		checkErrorIs(t, plan.Down[0].Err, consulexec.ErrIneligible)
+		for _, cause := range []string{"a few seconds", "token lacks node:write", "last reload failed"} {
+			checkErrorText(t, plan.Down[0].Err, cause)
+		}
+	})
+}
+
+func TestRepeatedCallStartsAnAgentOnlyOnceItHasSynced(t *testing.T) {
+	secondIsDown := func(before func(*cluster), isReplayed bool) sequenceCall {
+		return sequenceCall{
+			before:        before,
+			wantStarted:   "n01",
+			wantStates:    "n01: exit 0, n02: down",
+			wantErr:       "n02 (" + notSynced,
+			wantRetryable: true,
+			wantReplayed:  isReplayed,
+		}
+	}
+	withoutSecond := func(before func(*cluster), more ...consulexec.Option) sequenceCall {
+		return sequenceCall{
+			before:       before,
+			options:      append(options{unlessOptedOut}, more...),
+			wantStarted:  "n01",
+			wantStates:   "n01: exit 0",
+			wantReplayed: true,
+		}
+	}
+	begin := secondIsDown(withEnvs("dev", unsynced), false)
+	again := secondIsDown(nil, true)
+
+	sequences := []sequence{
+		{
+			name:  "it syncs",
+			calls: []sequenceCall{begin, again, {before: withEnvs("dev", noEnv), wantStarted: "n01 n02"}},
+		},
+		{name: "it has opted out", calls: []sequenceCall{begin, withoutSecond(withEnvs("dev", "prod"))}},
+		{name: "it leaves", calls: []sequenceCall{begin, withoutSecond(leavingCatalog("n02"))}},
+		{name: "its agent fails", calls: []sequenceCall{begin, secondIsDown(killingAgent("n02"), true)}},
+		{
+			name:  "it is excluded",
+			calls: []sequenceCall{begin, withoutSecond(nil, consulexec.WithoutNodes("n02"))},
+		},
+		{
+			name:  "WithoutDown leaves it out",
+			calls: []sequenceCall{begin, withoutSecond(nil, consulexec.WithoutDown()), again, again},
+		},
+		{
+			name: "the run had selected it before it opted out",
+			calls: []sequenceCall{
+				{
+					before:        func(c *cluster) { withEnvs("dev", "dev")(c); c.KillAgent("n02") },
+					wantStarted:   "n01",
+					wantErr:       "n02",
+					wantRetryable: true,
+				},
+				withoutSecond(func(c *cluster) { withEnvs("dev", "prod")(c); c.StartAgent("n02") }),
+				secondIsDown(withEnvs("dev", unsynced), true),
+				again,
+			},
+		},
+	}
+	for i := range sequences {
+		sequences[i].nodes = uniformFleet(2, succeeds)
+		sequences[i].options = options{unlessOptedOut}
+	}
+	runSequences(t, sequences)
 }
 
 func TestRunThatIsUnderWayFinishesDespiteItsFilter(t *testing.T) {
@@ -221,7 +322,7 @@ func TestRunThatIsUnderWayFinishesDespiteItsFilter(t *testing.T) {
 			options: options{consulexec.WithFilter("Meta.env == dev")},
 			calls: []sequenceCall{
 				begin,
-				secondIsDown(restarted("dev", unsynced), "n02 (has not synced its metadata yet", true),
+				secondIsDown(restarted("dev", unsynced), "n02 ("+notSynced, true),
 				after(withEnvs("dev", "dev"), succeeded),
 			},
 		},

@@ -6,7 +6,6 @@ import (
 
 	"github.com/consulexec/consulexec/cmd/consul-exec/internal/fixture"
 	"github.com/consulexec/consulexec/exectest"
-	"github.com/consulexec/consulexec/internal/testsupport/catalogfault"
 )
 
 func TestListPrintsTheSelectedNodes(t *testing.T) {
@@ -72,23 +71,6 @@ func TestListPrintsTheSelectedNodes(t *testing.T) {
 		if n := p.cluster.Executions("web-1"); n > 0 {
 			t.Errorf("web-1 ran %d commands, want none", n)
 		}
-	})
-}
-
-func TestListAndRawWarnOfANodeThatHasNotSyncedItsMetadata(t *testing.T) {
-	withFleet(t, func(t *testing.T, p program) {
-		p.cluster.Fault(catalogfault.Unsynced())
-		p.cluster.SetMeta("web-1", map[string]string{catalogfault.SyncedKey: "", "rack": "a"})
-
-		p.check(t, call{
-			flags:  "-list -service-name=web -filter=Meta.rack!=b",
-			stdout: "web-1\n",
-			stderr: "warning: the filter leaves out web-2, …\n",
-		}, call{
-			flags:  "-format=raw -service-name=web -filter=Meta.rack!=b uptime",
-			stdout: "……",
-			stderr: "warning: the filter leaves out web-2, …\n",
-		})
 	})
 }
 
