@@ -16,7 +16,10 @@ import (
 	"github.com/consulexec/consulexec/internal/testsupport/testutil"
 )
 
-const everydayPage = "docs/everyday.md"
+const (
+	everydayPage   = "docs/everyday.md"
+	productionPage = "docs/production.md"
+)
 
 // compressed is what gzip prints. It is not valid UTF-8.
 const compressed = "\x1f\x8b\x00\xff\r\n"
@@ -217,15 +220,15 @@ func TestEverydayRecipesEndWithTheRightStatus(t *testing.T) {
 		program = "consul-exec -"
 	)
 	recipes := []struct {
-		name      string
-		substring string
+		name   string
+		script string
 	}{
-		{name: "output directory", substring: "-output-dir"},
-		{name: "archive", substring: "tar -czf"},
-		{name: "failed file", substring: "-failed-file"},
-		{name: "jq table", substring: "@tsv"},
-		{name: "jq failures", substring: "{node, error, stderr}"},
-		{name: "loop", substring: "for attempt"},
+		{name: "output directory", script: everydayRecipe(t, "-output-dir")},
+		{name: "archive", script: testutil.DocBlock(t, productionPage, "tar -czf")},
+		{name: "failed file", script: everydayRecipe(t, "-failed-file")},
+		{name: "jq table", script: everydayRecipe(t, "@tsv")},
+		{name: "jq failures", script: everydayRecipe(t, "{node, error, stderr}")},
+		{name: "loop", script: everydayRecipe(t, "for attempt")},
 	}
 	situations := []struct {
 		name        string
@@ -246,7 +249,7 @@ func TestEverydayRecipesEndWithTheRightStatus(t *testing.T) {
 				testenv.RequireProgram(t, "jq")
 				srv := newOutputCluster(exectest.Answer("nameserver 8.8.8.8\n", situation.exitCode))
 				defer srv.Close()
-				script := strings.ReplaceAll(everydayRecipe(t, recipe.substring), program, situation.program)
+				script := strings.ReplaceAll(recipe.script, program, situation.program)
 				script = strings.Replace(script, "seq 60", "seq 1", 1)
 
 				result := runShell(t, srv, fakeSleep+files+script)
@@ -276,12 +279,12 @@ func TestEverydayPageCleansUpNowhereIfTheCheckSucceeds(t *testing.T) {
 	}
 }
 
-func TestEverydayPageShipsNoArchiveIfTarFails(t *testing.T) {
+func TestRecipeShipsNoArchiveIfTarFails(t *testing.T) {
 	t.Parallel()
 	srv := newOutputCluster(exectest.Answer("", 0))
 	defer srv.Close()
 
-	result := runShell(t, srv, everydayRecipe(t, "tar -czf")) // there is no conf.d
+	result := runShell(t, srv, testutil.DocBlock(t, productionPage, "tar -czf")) // there is no conf.d
 
 	if result.status == 0 {
 		t.Errorf("want a failure, got %v", result)

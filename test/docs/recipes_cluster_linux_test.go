@@ -95,7 +95,7 @@ func (c *recipeCluster) registerWeb(t *testing.T, node string) {
 
 // productionRules returns the rules of a policy of the production guide.
 func productionRules(t *testing.T, policy string) string {
-	block := testutil.DocBlock(t, "docs/production.md", "policy create -name="+policy+" ")
+	block := testutil.DocBlock(t, productionPage, "policy create -name="+policy+" ")
 	return regexp.MustCompile(`-rules='([^']*)'`).FindStringSubmatch(block)[1] + "\n"
 }
 

@@ -17,10 +17,9 @@ import (
 	"github.com/consulexec/consulexec"
 	"github.com/consulexec/consulexec/internal/testsupport/devcluster"
 	"github.com/consulexec/consulexec/internal/testsupport/testenv"
-	"github.com/consulexec/consulexec/internal/testsupport/testutil"
 )
 
-// These tests attack the recipes under "Ship a file".
+// These tests attack the recipes under "Ship a file for root, or a directory".
 
 func TestRecipeWithSudoReadsOnlyItsInput(t *testing.T) {
 	// This makes the file $1 the input of the command $2. O_PATH needs no permission to read.
@@ -43,8 +42,8 @@ func TestRecipeWithSudoReadsOnlyItsInput(t *testing.T) {
 		t.Fatal(err)
 	}
 
-	rules := strings.ReplaceAll(testutil.DocBlock(t, "docs/everyday.md", "NOPASSWD"), "/etc", etc)
-	recipe := strings.ReplaceAll(everydayCommand(t, "sudo -n"), "/etc", etc)
+	rules := strings.ReplaceAll(productionBlock(t, "NOPASSWD: /usr/bin/tee"), "/etc", etc)
+	recipe := strings.ReplaceAll(productionCommand(t, "sudo -n /usr/bin/tee"), "/etc", etc)
 	client := startHost(t, host{name: "web-1", setup: "sudoers='" + rules + "'\n" + asPackaged}, dir)
 
 	// The file must not inherit the mode of what an earlier attempt has left.
@@ -88,7 +87,7 @@ func TestRecipeWithTarGivesNothingToOtherUsers(t *testing.T) {
 		t.Fatal(err)
 	}
 
-	recipe := strings.ReplaceAll(everydayCommand(t, "tar -czf"), "/opt/web", dir)
+	recipe := strings.ReplaceAll(productionCommand(t, "tar -czf"), "/opt/web", dir)
 	if _, err := runRecorded(t, client, recipe, consulexec.WithStdin(archive.Bytes())); err != nil {
 		t.Fatal(err)
 	}
@@ -97,11 +96,11 @@ func TestRecipeWithTarGivesNothingToOtherUsers(t *testing.T) {
 	checkBelongsToRoot(t, filepath.Join(dir, "conf.d/hook"), 0o755)
 }
 
-// everydayCommand returns the command for the nodes, which is in quotes, from the block of the guide to
-// everyday tasks that contains substring.
-func everydayCommand(t *testing.T, substring string) string {
+// productionCommand returns the command for the nodes, which is in quotes, from the block of
+// "Production setup" that contains substring.
+func productionCommand(t *testing.T, substring string) string {
 	t.Helper()
-	_, rest, _ := strings.Cut(testutil.DocBlock(t, "docs/everyday.md", substring), "'")
+	_, rest, _ := strings.Cut(productionBlock(t, substring), "'")
 	command, _, _ := strings.Cut(rest, "'")
 	return command
 }
