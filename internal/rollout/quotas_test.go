@@ -105,7 +105,8 @@ func TestNoBatchTakesAServiceOrAQuorumDown(t *testing.T) {
 		f := randomFleet(seed)
 		for i, sizes := range allSizes {
 			batches := f.plan(sizes, true)
-			if planned := slices.Sorted(slices.Values(slices.Concat(batches...))); !slices.Equal(planned, f.names) {
+			planned := slices.Sorted(slices.Values(slices.Concat(batches...)))
+			if !slices.Equal(planned, f.names) {
 				t.Fatalf("seed %d, sizes %v: got the batches %v, want each node once", seed, sizes, batches)
 			}
 

@@ -785,7 +785,7 @@ func failingServiceMakesNoCanary(c *checker, h *history) {
 	}
 
 	for _, b := range h.batches() {
-		if c.except(b.call.release == rollback, "Without a service: A rollback keeps the baseline of a node") {
+		if c.except(b.call.release == rollback, "Without a service: A rollback keeps the baseline") {
 			continue
 		}
 		healthy := where(b.starts, h.hadPassingService)
