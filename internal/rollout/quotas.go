@@ -19,9 +19,6 @@ import (
 // service of three or more nodes keeps its quorum.
 const serviceShare = 4
 
-// serversKey stands for Consul's servers. No service has an empty name.
-const serversKey checks.ServiceKey = ""
-
 // A serviceQuota limits how many nodes of one service a batch may hold.
 type serviceQuota struct {
 	nodes   []string // the selected nodes on which the service is serving
@@ -52,7 +49,8 @@ const anyNumber = -1
 
 // quotas holds the quotas and cohorts of all nodes.
 type quotas struct {
-	fleet     int // the selected nodes that are up and have not failed
+	fleet     int          // the selected nodes that are up and have not failed
+	servers   serviceQuota // of Consul
 	byService map[checks.ServiceKey]*serviceQuota
 	cohorts   map[cohortKey]*cohort
 
@@ -70,18 +68,20 @@ func newQuotas() *quotas {
 
 // A membership lists the quotas and cohorts of one node. A nil membership has none.
 type membership struct {
-	node      string
-	isServing bool // otherwise the node counts for its services only after its success
-	services  []*serviceQuota
-	cohorts   []*cohort
+	node    string
+	quotas  []*serviceQuota
+	cohorts []*cohort
+
+	// dormant has the quotas for which the node counts only once it is serving.
+	dormant []*serviceQuota
 }
 
 // add adds a selected node. serves lists the services that are serving there as long as the node
 // itself is.
 func (q *quotas) add(node string, serves []checks.ServiceKey) *membership {
-	m := &membership{node: node, services: make([]*serviceQuota, 0, len(serves))}
+	m := &membership{node: node, dormant: make([]*serviceQuota, 0, len(serves))}
 	for _, key := range serves {
-		m.services = append(m.services, entryOf(q.byService, key))
+		m.dormant = append(m.dormant, entryOf(q.byService, key))
 	}
 	return m
 }
@@ -115,15 +115,18 @@ func entryOf[K comparable, V any](entries map[K]*V, key K) *V {
 	return entry
 }
 
-// serve counts the node for its services, unless it counts already.
-func (m *membership) serve() {
-	if m.isServing {
-		return
-	}
-	m.isServing = true
-	for _, quota := range m.services {
+// join counts the node for some quotas.
+func (m *membership) join(quotas ...*serviceQuota) {
+	for _, quota := range quotas {
 		quota.nodes = append(quota.nodes, m.node)
 	}
+	m.quotas = append(m.quotas, quotas...)
+}
+
+// serve counts the node for its services, unless it counts already.
+func (m *membership) serve() {
+	m.join(m.dormant...)
+	m.dormant = nil
 }
 
 // succeed counts a success on the node, which is healthy afterwards.
@@ -147,10 +150,8 @@ func (m *membership) countInBatch(n int) {
 	for _, c := range m.cohorts {
 		c.inBatch += n
 	}
-	if m.isServing {
-		for _, quota := range m.services {
-			quota.inBatch += n
-		}
+	for _, quota := range m.quotas {
+		quota.inBatch += n
 	}
 }
 
@@ -162,7 +163,7 @@ func (q *quotas) allow(m *membership, size int, sizeAfter func(successes int) in
 	}
 
 	isFull := func(quota *serviceQuota) bool { return quota.inBatch >= quota.limit(size, q.fleet) }
-	if m.isServing && slices.ContainsFunc(m.services, isFull) {
+	if slices.ContainsFunc(m.quotas, isFull) {
 		return false
 	}
 
@@ -178,8 +179,8 @@ func (q *quotas) allow(m *membership, size int, sizeAfter func(successes int) in
 func witnessesOf(batch []candidate) []string {
 	inBatch := make(map[*serviceQuota]int)
 	for _, c := range batch {
-		if c.membership != nil && c.membership.isServing {
-			for _, quota := range c.membership.services {
+		if c.membership != nil {
+			for _, quota := range c.membership.quotas {
 				inBatch[quota]++
 			}
 		}

@@ -94,7 +94,9 @@ func TestBatchesSpareEveryService(t *testing.T) {
 		"Nomad's tasks":             {layout: "nomad nomad - - -", sizes: "2", want: "n1 n2 | n3 n4 | n5"},
 		"the last live node":        {layout: "db", sizes: "1", want: "n1"},
 		"all at once":               {layout: "db db zk zk zk,db!", sizes: "100%", want: "n1 n2 n3 n4 n5"},
-		"a uniform fleet":           {layout: "a,b a,b a,b a,b a,b", sizes: "1,3", want: "n1 | n2 n3 n4 | n5"},
+		"a uniform fleet": {
+			layout: "a,b a,b a,b a,b a,b", sizes: "1,3", want: "n1 | n2 n3 n4 | n5",
+		},
 
 		"each service has a canary": {
 			layout: "web web db db db mq mq", sizes: "1,100%", want: "n1 | n2 n3 n6 | n4 n5 n7",
@@ -102,10 +104,12 @@ func TestBatchesSpareEveryService(t *testing.T) {
 		"and each number of instances": {
 			layout: "a a,a a,a a,a a", sizes: "1,100%", want: "n1 | n2 n5 | n3 n4",
 		},
-		"a dead service makes no canary":     {layout: "a,b! a a a", sizes: "1,100%", want: "n1 | n2 | n3 n4"},
-		"nor does a warning":                 {layout: "a,b? a a a", sizes: "1,100%", want: "n1 | n2 | n3 n4"},
-		"except for nodes with such a fault": {layout: "a,b! a,c! a,d? a", sizes: "1,100%", want: "n1 | n2 n3 n4"},
-		"which any other node can be for":    {layout: "a a a,b! a", sizes: "1,100%", want: "n1 | n2 n3 n4"},
+		"a dead service is no canary": {layout: "a,b! a a a", sizes: "1,100%", want: "n1 | n2 | n3 n4"},
+		"nor does a warning":          {layout: "a,b? a a a", sizes: "1,100%", want: "n1 | n2 | n3 n4"},
+		"except for nodes with such a fault": {
+			layout: "a,b! a,c! a,d? a", sizes: "1,100%", want: "n1 | n2 n3 n4",
+		},
+		"which any other node can be for": {layout: "a a a,b! a", sizes: "1,100%", want: "n1 | n2 n3 n4"},
 	}
 	for name, test := range tests {
 		runOnLayout(t, name, test.layout, func(_ *testing.T, f *fleet) {
@@ -117,8 +121,35 @@ func TestBatchesSpareEveryService(t *testing.T) {
 func TestBatchesSpareConsulsServers(t *testing.T) {
 	t.Parallel()
 	server := exectest.ConsulServer()
-	withCustomFleet(t, 6, nodeOptions{"n1": server, "n2": server, "n3": server}, func(_ *testing.T, f *fleet) {
-		f.checkPatchBatches("n1 n4 | n2 n5 | n3 n6", consulexec.WithBatches("2"))
+	servers := nodeOptions{"n1": server, "n2": server, "n3": server}
+
+	for _, status := range []string{api.HealthPassing, api.HealthCritical} {
+		t.Run("a check of the node is "+status, func(t *testing.T) {
+			withCustomFleet(t, 6, servers, func(_ *testing.T, f *fleet) {
+				f.SetHealth("n1", "", status)
+				repairs := change(func(f *fleet, node string) { f.SetHealth(node, "", api.HealthPassing) })
+				f.on("v1", repairs.script())
+
+				f.checkPatchBatches("n1 n4 | n2 n5 | n3 n6", consulexec.WithBatches("2"))
+			})
+		})
+	}
+}
+
+func TestNodeThatAnEarlierGateDrainedTakesUpItsQuota(t *testing.T) {
+	t.Parallel()
+	runOnLayout(t, "with a check", "db db - - - -", func(_ *testing.T, f *fleet) {
+		inPairs := consulexec.WithBatches("2")
+		c := f.newCaller()
+		drains := consulexec.WithGate(func(context.Context, []string, *consulexec.Result) error {
+			f.SetHealth("n1", "", api.HealthCritical)
+			c.cancel()
+			return nil
+		})
+		c.start("patch", "v1", with(patching, inPairs, drains)...).mustFail(context.Canceled)
+		f.on("v1", change(func(f *fleet, node string) { f.SetHealth(node, "", api.HealthPassing) }).script())
+
+		f.patch("patch", inPairs, gate(0, nil)).mustSucceed().checkBatches("n1 n3 | n2 n4 | n5 n6")
 	})
 }
 
