@@ -34,8 +34,12 @@ type advisor struct {
 	longestLag           time.Duration   // of the checks that warnOfSlowCheck has named
 	tooSlow              map[string]bool // the IDs of the checks that warnOfTooSlowChecks has named
 
-	// unwatched has the services that warnOfUnwatched has reported. It is nil before the first batch.
+	// unwatched has the services that warnOfUnwatched has named. It is nil before the first batch.
 	unwatched map[checks.ServiceKey]bool
+
+	// counted has each service that a warning named or only counted, with the first node of the batch
+	// that was next. One that was only counted waits for the warning before a later batch.
+	counted map[checks.ServiceKey]string
 }
 
 // warnOfNodesAndChecks warns about nodes that the run leaves out, and about ways in which the
@@ -96,26 +100,31 @@ func (a *advisor) warnOfServices(toBeJudged []*nodes.Node) {
 
 // warnOfUnwatched warns about services that are not watched because they are critical already, if a
 // batch is about to begin. Before the call's first batch, it covers all nodes that are still to start.
-// It reports each service only once.
+// It names each service only once.
 func (a *advisor) warnOfUnwatched(batch []string) {
-	if batch == nil {
+	if len(batch) == 0 {
 		return
 	}
 	names := batch
 	if a.unwatched == nil {
 		a.unwatched = make(map[checks.ServiceKey]bool)
+		a.counted = make(map[checks.ServiceKey]string)
 		names = a.nodes.Waiting()
 	}
 
-	var unreported []rollout.ServiceOnNodes
-	for _, service := range a.rollout.Health.UnwatchedOn(names) {
-		if key := checks.ServiceKeyOf(service.Name); !a.unwatched[key] {
-			a.unwatched[key] = true
-			unreported = append(unreported, service)
-		}
+	unreported := slices.DeleteFunc(a.rollout.Health.UnwatchedOn(names), func(s rollout.ServiceOnNodes) bool {
+		key := checks.ServiceKeyOf(s.Name)
+		return a.unwatched[key] || a.counted[key] == batch[0]
+	})
+	if len(unreported) == 0 {
+		return
 	}
-	if unreported != nil {
-		a.warn("", explain.Unwatched(unreported))
+
+	a.warn("", explain.Unwatched(unreported))
+	for i, service := range unreported {
+		key := checks.ServiceKeyOf(service.Name)
+		a.unwatched[key] = i < explain.MaxListedServices
+		a.counted[key] = batch[0]
 	}
 }
 

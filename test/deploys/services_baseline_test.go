@@ -39,7 +39,7 @@ func TestServiceNeedsAsManyInstancesAgain(t *testing.T) {
 		"a warning turns critical": {instances: "cache?", during: kills, want: wasServing},
 		"a warning deregisters":    {instances: "cache?", during: leaves(), want: wasServing},
 		"one of two is killed":     {instances: "cache,cache", during: kills, want: oneOfTwo + "passing"},
-		"one of two deregisters":   {instances: "cache,cache", during: onlySecond, want: oneOfTwo + "passing"},
+		"one of two leaves":        {instances: "cache,cache", during: onlySecond, want: oneOfTwo + "passing"},
 		"a standby is killed":      {instances: "cache?,cache", during: kills, want: oneOfTwo + "serving"},
 
 		"beside a leftover": {instances: "cache,cache", hasLeftover: true, during: kills, want: wasPassing},
@@ -51,7 +51,8 @@ func TestServiceNeedsAsManyInstancesAgain(t *testing.T) {
 	for name, test := range tests {
 		runOnLayout(t, name, strings.Repeat(test.instances+" ", 4), func(_ *testing.T, f *fleet) {
 			if test.hasLeftover {
-				f.Fault(testutil.EditChecks(func(c *api.HealthCheck) bool { return c.ServiceID != "cache-1" }))
+				keeps := func(c *api.HealthCheck) bool { return c.ServiceID != "cache-1" }
+				f.Fault(testutil.EditChecks(keeps))
 			}
 			f.on("v1", test.during.script())
 
@@ -220,14 +221,16 @@ func TestNodeThatAnAnswerLacksHasNoBaseline(t *testing.T) {
 		f.checkReleases("v0 v0 v0 v0")
 	})
 	runOnMixedFleet(t, "unless it has left", func(_ *testing.T, f *fleet) {
-		leavesAtGate := consulexec.WithGate(func(_ context.Context, next []string, _ *consulexec.Result) error {
+		leavesAtGate := func(_ context.Context, next []string, _ *consulexec.Result) error {
 			if next[0] == "n2" {
 				f.Leave("n2")
 			}
 			return nil
-		})
+		}
 
-		f.patch("patch", oneByOne, leavesAtGate).mustFail().checkState("n2", consulexec.StateDown)
+		patch := f.patch("patch", oneByOne, consulexec.WithGate(leavesAtGate)).mustFail()
+
+		patch.checkState("n2", consulexec.StateDown)
 		f.checkReleases("v1 v0 v1 v1")
 	})
 }
@@ -252,6 +255,9 @@ func TestRolloutNamesTheServicesThatAreCriticalAlready(t *testing.T) {
 	runOnLayout(t, "briefly", "a!,b!,c!,d!,e!,f!,g! a! a! a! a!", func(_ *testing.T, f *fleet) {
 		f.checkPatchWarnings(notWatched +
 			"a on n1, n2, n3, and 2 more; b on n1; c on n1; d on n1; e on n1; and 2 more")
+	})
+	runOnLayout(t, "the sixth comes later", "a!,b!,c!,d!,e! f!", func(_ *testing.T, f *fleet) {
+		f.patch("patch").mustSucceed().checkWarnings("e on n1; and 1 more", notWatched+"f on n2")
 	})
 	runOnLayout(t, "before their batch", "a,b! a,b!,c a,c a,c", func(t *testing.T, f *fleet) {
 		f.on("v1", change(func(f *fleet, _ string) { f.provide("a a,b!,c! a,c! a,c!") }).script(), "n1")
