@@ -42,11 +42,7 @@ var readers = []reader{
 	{names: "perl", options: perlOptions, operands: []operand{dash, anyWords}},
 	{names: "ruby", options: rubyOptions, operands: []operand{dash, anyWords}},
 	{names: "node", options: nodeOptions, operands: []operand{dash, anyWords}},
-	{
-		names:    "tee",
-		options:  options{flags: "-a --append -i --ignore-interrupts -p", attached: "--output-error"},
-		operands: []operand{anyWord, anyWords},
-	},
+	{names: "tee", options: teeOptions, operands: []operand{anyWord, anyWords}},
 	{names: "crontab", options: options{valued: "-u"}, operands: []operand{dash}},
 	{
 		names:   "dd",
@@ -72,7 +68,8 @@ var readers = []reader{
 		names: "patch",
 		options: options{
 			flags: `-b --backup -E -f --force -l -N --forward -R --reverse -s --silent --quiet -t --batch
-				-u --binary --dry-run --no-backup-if-mismatch --verbose`,
+				-u --binary --dry-run --no-backup-if-mismatch --verbose --merge
+				--ignore-whitespace`,
 			valued:  "-p --strip -d --directory -F --fuzz -o --output -r --reject-file",
 			sources: "-i --input",
 		},
@@ -116,6 +113,7 @@ var readers = []reader{
 
 	// These filters count if their output goes to a file or a pipe.
 	{names: "cat", when: ifRedirected, options: catOptions, operands: []operand{dashes}},
+	{names: "tee", when: ifRedirected, options: teeOptions},
 	{
 		names:    "base64",
 		when:     ifRedirected,
@@ -124,9 +122,7 @@ var readers = []reader{
 	},
 	{names: "gzip gunzip zcat", when: ifRedirected, options: gzipOptions, operands: []operand{dashes}},
 	{names: "xz zstd", when: ifRedirected, options: xzOptions, operands: []operand{dashes}},
-	{names: "zstd", options: xzOptions, needs: "-o", operands: []operand{dashes}},
 	{names: "sort", when: ifRedirected, options: sortOptions, operands: []operand{dashes}},
-	{names: "sort", options: sortOptions, needs: "-o --output", operands: []operand{dashes}},
 	{names: "envsubst", when: ifRedirected, operands: []operand{optionalWord}},
 	{
 		names:    "sed",
@@ -164,9 +160,8 @@ var readers = []reader{
 	{names: "sudo", when: ifWhole, options: sudoOptions, needs: "-i --login -s --shell"},
 	{names: "su", when: ifWhole, options: suOptions, operands: []operand{optionalWord}},
 	{names: "python python3", when: ifWhole, options: pythonOptions},
-	{names: "perl", when: ifWhole, options: perlOptions},
-	{names: "ruby", when: ifWhole, options: rubyOptions},
-	{names: "node", when: ifWhole, options: nodeOptions},
+	{names: "perl ruby", when: ifWhole, options: options{flags: "-w"}}, // "perl -MJSON" tests for a module
+	{names: "node", when: ifWhole},
 	{
 		names: "psql",
 		when:  ifWhole,
@@ -174,15 +169,16 @@ var readers = []reader{
 			flags:  "-w --no-password -W --password",
 			valued: "-d --dbname -h --host -p --port -U --username",
 		},
-		operands: []operand{optionalWord},
+		operands: []operand{optionalWord, optionalWord}, // the database and the user
 	},
 	{
 		names: "mysql mariadb",
 		when:  ifWhole,
 		options: options{
-			flags: "--no-defaults --ssl",
+			flags: "--no-defaults --ssl --skip-ssl -C --compress",
 			valued: `-D --database -h --host -P --port -S --socket -u --user --protocol --login-path
-				--defaults-file --defaults-extra-file --ssl-mode --ssl-ca --ssl-cert --ssl-key`,
+				--defaults-file --defaults-extra-file --ssl-mode --ssl-ca --ssl-cert --ssl-key
+				--connect-timeout --default-character-set`,
 			attached: "-p --password",
 		},
 		operands: []operand{optionalWord},
@@ -209,7 +205,7 @@ var (
 		attached:     "--preserve-env",
 		endAtOperand: true,
 	}
-	suOptions    = options{flags: "- -l --login -m -p --preserve-environment"}
+	suOptions    = options{flags: "- -l --login -m -p --preserve-environment", valued: "-s --shell"}
 	shellOptions = options{
 		flags:        "-s -a -e -E -f -i -l --login -u -v -x --noprofile --norc --posix",
 		valued:       "-o",
@@ -222,16 +218,17 @@ var (
 	nodeOptions   = options{valued: "-r --require --input-type", endAtOperand: true}
 
 	catOptions  = options{flags: "-A -b -e -E -n -s -t -T -u -v"}
+	teeOptions  = options{flags: "-a --append -i --ignore-interrupts -p", attached: "--output-error"}
 	gzipOptions = options{
 		flags: "-c --stdout -d --decompress -f --force -n --no-name -q --quiet -v --rsyncable" + levels,
 	}
 	xzOptions = options{
 		flags:    "-c --stdout -d --decompress -e -f --force -q --quiet -v -z --compress --ultra" + levels,
-		valued:   "-T --threads -o",
+		valued:   "-T --threads",
 		attached: "--long",
 	}
 	sortOptions = options{
 		flags:  "-b -d -f -g -h -M -n --numeric-sort -r --reverse -R -s -u --unique -V -z",
-		valued: "-k --key -t --field-separator -S -T -o --output",
+		valued: "-k --key -t --field-separator -S -T",
 	}
 )
