@@ -7,6 +7,7 @@ import (
 	"os"
 	"os/exec"
 	"path/filepath"
+	"regexp"
 	"slices"
 	"strings"
 	"sync"
@@ -89,7 +90,7 @@ func testRebootRecipe(t *testing.T, cluster *devcluster.Cluster) {
 	})
 
 	starts := startLog(t.TempDir())
-	startRecipe := prepareRebootRecipe(t, cluster.Address("ops-1"), starts.command("true"))
+	startRecipe := prepareRebootRecipe(t, cluster.Address("ops-1"), "-node='^app-'", starts.command("true"))
 	awaitStatus := func(what string, matches func(*consulexec.RunStatus) bool) {
 		waitUntil(t, what, func() bool {
 			status, err := consulexec.Status(t.Context(), "reboot-12", consulexec.WithClient(client))
@@ -153,8 +154,8 @@ func testRebootRecipe(t *testing.T, cluster *devcluster.Cluster) {
 type recipeWait func() (status int, output string)
 
 // prepareRebootRecipe returns a function that starts the guide's call of consul-exec, with shorter times
-// and another command.
-func prepareRebootRecipe(t *testing.T, address, command string) (start func() recipeWait) {
+// and another command. selector replaces the guide's -node, if any. If empty, it selects all nodes.
+func prepareRebootRecipe(t *testing.T, address, selector, command string) (start func() recipeWait) {
 	// The nodes are this machine, so they must never get the guide's own command.
 	const reboot = "/usr/sbin/shutdown -r +1"
 	flags, found := strings.CutSuffix(testutil.DocBlock(t, rollingPage, "-id=reboot-12"),
@@ -164,6 +165,8 @@ func prepareRebootRecipe(t *testing.T, address, command string) (start func() re
 	}
 	testutil.DocBlock(t, rollingPage, "NOPASSWD: "+reboot+"\n") // sudo allows exactly that
 
+	flags = regexp.MustCompile(` -node=\S+`).ReplaceAllString(flags, "")
+	flags = strings.Replace(flags, "-id=reboot-12", "-id=reboot-12 "+selector, 1)
 	flags = strings.Replace(flags, "-min-healthy-time=2m", "-min-healthy-time="+rebootHealthyTime.String(), 1)
 	flags = strings.Replace(flags, "-healthy-deadline=15m", "-healthy-deadline="+rebootDeadline.String(), 1)
 
