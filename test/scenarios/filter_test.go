@@ -432,18 +432,24 @@ func TestRollbackIsNotRefusedForItsFilter(t *testing.T) {
 
 func TestRollbackLeavesOutANodeThatItsDeployFoundUnsynced(t *testing.T) {
 	t.Parallel()
-	withCluster(t, uniformFleet(2, succeeds), func(t *testing.T, c *cluster) {
-		inGroup := consulexec.WithDeployGroup("g")
-		withEnvs("dev", "dev")(c)
-		c.pastRun("first", inGroup, consulexec.WithNodes("n02", "absent")) // incomplete, so n02 stays changed
-		withEnvs("dev", unsynced)(c)
-		c.pastRun(earlierID, inGroup, onFleet, unlessOptedOut)
-		withEnvs("dev", "prod")(c)
+	inGroup := consulexec.WithDeployGroup("g")
+	incomplete := consulexec.WithNodes("n01", "n02", "absent") // so n02 stays changed
 
-		result := c.rollOut(inGroup, consulexec.WithRollbackOf(earlierID))
+	for name, more := range map[string]options{"down": nil, "left out": {consulexec.WithoutDown()}} {
+		t.Run(name, func(t *testing.T) {
+			withCluster(t, uniformFleet(2, succeeds), func(t *testing.T, c *cluster) {
+				withEnvs("dev", "dev")(c)
+				c.pastRun("first", inGroup, incomplete)
+				withEnvs("dev", unsynced)(c)
+				c.pastRun(earlierID, append(more, inGroup, incomplete, unlessOptedOut)...)
+				withEnvs("dev", "prod")(c)
 
-		checkStates(t, result, "n01: exit 0")
-	})
+				result := c.rollOut(inGroup, consulexec.WithRollbackOf(earlierID))
+
+				checkStates(t, result, "n01: exit 0")
+			})
+		})
+	}
 }
 
 // An answer is what a part of a filter says about a node. The order is that of three-valued logic.
