@@ -136,20 +136,30 @@ func TestBatchesSpareConsulsServers(t *testing.T) {
 	}
 }
 
-func TestNodeThatAnEarlierGateDrainedTakesUpItsQuota(t *testing.T) {
+func TestQuotasAllowForANodeThatAnEarlierGateDrained(t *testing.T) {
 	t.Parallel()
-	runOnLayout(t, "with a check", "db db - - - -", func(_ *testing.T, f *fleet) {
-		inPairs := consulexec.WithBatches("2")
+	repeatAfterDrain := func(f *fleet, status string, batches consulexec.Option) *call {
 		c := f.newCaller()
 		drains := consulexec.WithGate(func(context.Context, []string, *consulexec.Result) error {
-			f.SetHealth("n1", "", api.HealthCritical)
+			f.SetHealth("n1", "", status)
 			c.cancel()
 			return nil
 		})
-		c.start("patch", "v1", with(patching, inPairs, drains)...).mustFail(context.Canceled)
+		c.start("patch", "v1", with(patching, batches, drains)...).mustFail(context.Canceled)
 		f.on("v1", change(func(f *fleet, node string) { f.SetHealth(node, "", api.HealthPassing) }).script())
 
-		f.patch("patch", inPairs, gate(0, nil)).mustSucceed().checkBatches("n1 n3 | n2 n4 | n5 n6")
+		return f.patch("patch", batches, gate(0, nil))
+	}
+
+	runOnLayout(t, "with a check, it takes up its quota", "db db - - - -", func(_ *testing.T, f *fleet) {
+		repeated := repeatAfterDrain(f, api.HealthCritical, consulexec.WithBatches("2"))
+
+		repeated.mustSucceed().checkBatches("n1 n3 | n2 n4 | n5 n6")
+	})
+	runOnLayout(t, "in maintenance, it is absent", "zk zk zk zk zk - - - -", func(_ *testing.T, f *fleet) {
+		repeated := repeatAfterDrain(f, api.HealthMaint, consulexec.WithBatches("1", "2"))
+
+		repeated.mustFail().checkBatches("n2 | n3 n6 | n4 n7 | n5 n8 | n9")
 	})
 }
 
