@@ -170,7 +170,7 @@ func commandOfShell(words []word) string {
 // commandOfSu returns the command in the arguments of "su -c", or "".
 func commandOfSu(words []word) string {
 	known := suOptions
-	known.valued += " -c --command"
+	known.valued += " -c --command -s --shell"
 
 	args, ok := known.parse(words)
 	if !ok {

@@ -39,7 +39,7 @@ func TestCommandsThatReadTheirInputAreRecognized(t *testing.T) {
 		},
 		"sh":       {"sh", "/bin/sh -s a", "exec sh", "env A=b sh"},
 		"sudo":     {"sudo -i", "sudo -u www -s"},
-		"su":       {"su", "sudo su -", "su - www", "su -s /bin/bash www"},
+		"su":       {"su", "sudo su -", "su - www"},
 		"python":   {"python", "a; python -"},
 		"python3":  {"python3 -u", "cd d; python3 -u - --version $A", "python3 /dev/stdin"},
 		"perl":     {"perl -w", "a; perl -Mstrict - b"},
@@ -130,7 +130,7 @@ func TestOtherCommandsAreNotRecognized(t *testing.T) {
 			"psql -c a", "psql -l", "mysql -e a", "mysql -V", "sqlite3 -version", "sh -c date",
 			"sh -sc date", `sh -c "$A"`, "sh -c", "sh -nc 'tee f'", "sudo", "sudo -l tee f",
 			"sudo -b tee f", "sudo -i date", "su -c date", "timeout", "env", "exec",
-			"perl -MJSON", "ruby -rjson", "node -r fs", "sort -o f{,}",
+			"perl -MJSON", "ruby -rjson", "node -r fs", "sort -o f{,}", "su -s /opt/app/run app",
 		},
 		"its output is not used": {
 			"cat", "cat >&2", "cat 2>f", "cat >f >&2", "sort", "jq .", "a >f; cat", "{ cat >&2; } >f",

@@ -205,7 +205,7 @@ var (
 		attached:     "--preserve-env",
 		endAtOperand: true,
 	}
-	suOptions    = options{flags: "- -l --login -m -p --preserve-environment", valued: "-s --shell"}
+	suOptions    = options{flags: "- -l --login -m -p --preserve-environment"}
 	shellOptions = options{
 		flags:        "-s -a -e -E -f -i -l --login -u -v -x --noprofile --norc --posix",
 		valued:       "-o",
