@@ -36,11 +36,11 @@ func TestServiceNeedsAsManyInstancesAgain(t *testing.T) {
 		during      change
 		want        string
 	}{
-		"a warning turns critical": {instances: "cache?", during: kills, want: wasServing},
-		"a warning deregisters":    {instances: "cache?", during: leaves(), want: wasServing},
-		"one of two is killed":     {instances: "cache,cache", during: kills, want: oneOfTwo + "passing"},
-		"one of two leaves":        {instances: "cache,cache", during: onlySecond, want: oneOfTwo + "passing"},
-		"a standby is killed":      {instances: "cache?,cache", during: kills, want: oneOfTwo + "serving"},
+		"a warning is killed":   {instances: "cache?", during: kills, want: wasServing},
+		"a warning deregisters": {instances: "cache?", during: leaves(), want: wasServing},
+		"one of two is killed":  {instances: "cache,cache", during: kills, want: oneOfTwo + "passing"},
+		"one of two leaves":     {instances: "cache,cache", during: onlySecond, want: oneOfTwo + "passing"},
+		"a standby is killed":   {instances: "cache?,cache", during: kills, want: oneOfTwo + "serving"},
 
 		"beside a leftover": {instances: "cache,cache", hasLeftover: true, during: kills, want: wasPassing},
 		"only a leftover remains": {
