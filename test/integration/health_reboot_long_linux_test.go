@@ -144,8 +144,9 @@ func testRebootRecipe(t *testing.T, cluster *devcluster.Cluster) {
 
 	// The guide says to repair the service, and to repeat the command.
 	startMail("app-2")
-	if status, output := startRecipe()(); status != 0 || strings.Contains(output, "warning") {
-		t.Errorf("the repeated recipe has exited with %d, want 0 and no warning", status)
+	status, output := startRecipe()()
+	if status != 0 || strings.Count(output, "warning") != 1 || !strings.Contains(output, "relies on TTL") {
+		t.Errorf("the repeated recipe has exited with %d, want 0 and only the warning about TTLs", status)
 	}
 	starts.checkStartedOnceOn(t, "app-1", "app-2", "app-3")
 }
