@@ -62,11 +62,12 @@ func (h *Monitor) findServices(names []string, matches func(*member, checks.Serv
 	found := make(map[checks.ServiceKey]ServiceOnNodes)
 	for _, name := range names {
 		m := h.members.named(name)
-		if m.lastServices == nil || m.whyDown(h.answer) != "" {
+		resident := h.census.of(name)
+		if resident == nil || m.whyDown(h.answer) != "" {
 			continue
 		}
 
-		for _, service := range m.lastServices.All {
+		for _, service := range resident.services.All {
 			if matches(m, service) {
 				key := checks.ServiceKeyOf(service.Name)
 				found[key] = ServiceOnNodes{Name: service.Name, Nodes: append(found[key].Nodes, name)}

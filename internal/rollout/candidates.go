@@ -45,13 +45,14 @@ func (r *Rollout) newPlanner(isCandidate func(*member) bool) *planner {
 // addToQuotas adds a node to q, and returns its membership. It returns nil if q is nil, or if the node
 // is not selected, was passed over as down, or has services that are not known.
 func (r *Rollout) addToQuotas(q *quotas, m *member, willSucceed bool) *membership {
-	if q == nil || !m.IsSelected() || m.Phase == nodes.Down || m.lastServices == nil {
+	resident := r.Health.census.of(m.Name)
+	if q == nil || !m.IsSelected() || m.Phase == nodes.Down || resident == nil {
 		return nil
 	}
 
 	// A service or node that the gate drained is still part of a batch, and so takes up its quota.
 	isAtGate := m.isWaiting() && m.services.IsAtGate
-	membership := q.add(m.Name, m.serves(isAtGate || willSucceed))
+	membership := q.add(m.Name, m.serves(resident.services, isAtGate || willSucceed))
 	q.addToCohorts(membership, m.baseline, m.services)
 
 	health := m.healthIn(r.Health.answer)
@@ -59,7 +60,7 @@ func (r *Rollout) addToQuotas(q *quotas, m *member, willSucceed bool) *membershi
 	if isUp && !m.HasFailed() {
 		q.fleet++
 	}
-	if isUp && m.lastServices.IsServer {
+	if isUp && resident.services.IsServer {
 		membership.join(&q.servers) // a server votes whatever its checks say
 	}
 
