@@ -2,9 +2,7 @@ package catalog
 
 import (
 	"context"
-	"errors"
 	"fmt"
-	"net/http"
 	"regexp"
 	"slices"
 	"strconv"
@@ -25,6 +23,9 @@ type HealthScope struct {
 	Service    string   // or empty
 	Needed     []string // the nodes that the snapshot must cover even if they lack the service
 	ServicesOf []string // the nodes whose services the snapshot must list; see [ReadServices]
+
+	// AllCritical adds the critical checks of all services, at no further request. Service must be empty.
+	AllCritical bool
 }
 
 // ReadHealth returns the checks of all nodes. If scope.Service is not empty, it instead returns the
@@ -39,12 +40,29 @@ func ReadHealth(ctx context.Context, client *consul.Client, scope HealthScope) (
 }
 
 // FindHealth is like [ReadHealth], but is for the start of a call. Like [Find], it retries each
-// request for retryFor.
+// request for retryFor. If scope.AllCritical is set, the snapshot also lists the services of all other
+// nodes, and Consul's servers.
 func FindHealth(
 	ctx context.Context, client *consul.Client, retryFor time.Duration, scope HealthScope,
 ) (checks.Snapshot, error) {
 	r := healthReader{client: client, service: scope.Service, send: client.Do, retryFor: retryFor}
-	return r.readAll(ctx, scope)
+	r.keepsAllNodes = scope.AllCritical
+	snapshot, err := r.readAll(ctx, scope)
+	if err != nil || !scope.AllCritical {
+		return snapshot, err
+	}
+
+	if err := r.addOtherNodes(ctx, &snapshot); err != nil {
+		return checks.Snapshot{}, err
+	}
+	if slices.ContainsFunc(snapshot.Names(), snapshot.IsServer) {
+		return snapshot, nil
+	}
+
+	// The list of the web UI is blocked, or the token may not read the servers' service.
+	servers, err := lister{client: client, retryFor: retryFor}.serversByCoordinates(ctx)
+	snapshot.SetServers(servers)
+	return snapshot, err
 }
 
 // ReadServices returns all services of the named nodes, as far as the token may see them. It takes
@@ -58,7 +76,11 @@ func ReadServices(ctx context.Context, client *consul.Client, names []string) (c
 // second request of [ReadHealth].
 func ReadNodeChecks(ctx context.Context, client *consul.Client) (map[checks.Key][]checks.Check, error) {
 	r := healthReader{client: client, send: client.Try}
-	return r.nodeChecks(ctx)
+	all, _, err := r.checksWithStatus(ctx, api.HealthAny, nodeCheckFilter)
+	if err != nil {
+		return nil, err
+	}
+	return checks.ByNode(all), nil
 }
 
 // ReadRegistrationIndex returns an index that changes whenever a node or an instance is registered
@@ -116,6 +138,8 @@ type healthReader struct {
 	service  string // or empty
 	send     func(context.Context, consul.Operation, func(context.Context) error) error
 	retryFor time.Duration
+
+	keepsAllNodes bool // servicesOf also returns the nodes that it happened to receive
 }
 
 // readAll makes the requests of a full poll. It fails if the list of services lacks a node that has
@@ -142,7 +166,7 @@ func (r healthReader) readAll(ctx context.Context, scope HealthScope) (checks.Sn
 }
 
 func (r healthReader) readWithServices(ctx context.Context, scope HealthScope) (checks.Snapshot, error) {
-	snapshot, err := r.read(ctx, scope.Needed)
+	snapshot, err := r.read(ctx, scope)
 	if err != nil {
 		return checks.Snapshot{}, err
 	}
@@ -155,25 +179,48 @@ func (r healthReader) readWithServices(ctx context.Context, scope HealthScope) (
 	return snapshot, nil
 }
 
-func (r healthReader) read(ctx context.Context, needed []string) (checks.Snapshot, error) {
+// addOtherNodes adds the services that a snapshot lacks. A node that the answer omits has just left.
+func (r healthReader) addOtherNodes(ctx context.Context, snapshot *checks.Snapshot) error {
+	isComplete := func(name string) bool { return !snapshot.LacksServicesOf(name) }
+	others := slices.DeleteFunc(snapshot.Names(), isComplete)
+	slices.Sort(others)
+
+	list, err := r.servicesOf(ctx, others)
+	if err != nil {
+		return err
+	}
+
+	// What the token hides only on these nodes cannot be harmed by the run, so ignore list.IsFiltered.
+	snapshot.SetServices(checks.ServiceList{ByNode: list.ByNode})
+	return nil
+}
+
+func (r healthReader) read(ctx context.Context, scope HealthScope) (checks.Snapshot, error) {
 	var snapshot checks.Snapshot
 	if r.service != "" {
 		err := r.addInstances(ctx, &snapshot)
-		if err != nil || !slices.ContainsFunc(needed, snapshot.Lacks) {
+		if err != nil || !slices.ContainsFunc(scope.Needed, snapshot.Lacks) {
 			return snapshot, err
 		}
 	}
 
-	ofNodes, err := r.nodeChecks(ctx)
+	filter := nodeCheckFilter
+	if scope.AllCritical {
+		filter += ` or Status == "critical"`
+	}
+	all, _, err := r.checksWithStatus(ctx, api.HealthAny, filter)
 	if err != nil {
 		return checks.Snapshot{}, err
 	}
+
+	snapshot.SetCritical(all)
+	ofNodes := checks.ByNode(slices.DeleteFunc(all, checks.Check.IsOfService))
 	if r.service == "" {
 		for _, own := range ofNodes {
 			snapshot.AddInstance(own[0].Node, "", own) // see checks.Level
 		}
 	}
-	snapshot.AddLacking(needed, ofNodes)
+	snapshot.AddLacking(scope.Needed, ofNodes)
 	return snapshot, nil
 }
 
@@ -193,15 +240,6 @@ func (r healthReader) addInstances(ctx context.Context, snapshot *checks.Snapsho
 		snapshot.AddInstance(instance.Node.Node, instance.Service.ID, instance.Checks)
 	}
 	return nil
-}
-
-// nodeChecks returns the checks of all nodes, without those of their services.
-func (r healthReader) nodeChecks(ctx context.Context) (map[checks.Key][]checks.Check, error) {
-	all, _, err := r.checksWithStatus(ctx, api.HealthAny, nodeCheckFilter)
-	if err != nil {
-		return nil, err
-	}
-	return checks.ByNode(all), nil
 }
 
 // A listedNode is a node with its services and checks.
@@ -228,7 +266,8 @@ func (r healthReader) servicesOf(ctx context.Context, names []string) (checks.Se
 
 		list.IsFiltered = list.IsFiltered || meta.ResultsFilteredByACLs
 		for _, node := range listed {
-			if key := checks.KeyOf(node.Node); isWanted[key] && node.PeerName == "" {
+			key := checks.KeyOf(node.Node)
+			if (isWanted[key] || r.keepsAllNodes) && node.PeerName == "" {
 				list.ByNode[key] = checks.NewServices(node.Services, node.Checks)
 			}
 		}
@@ -242,7 +281,7 @@ func (r healthReader) servicesOf(ctx context.Context, names []string) (checks.Se
 func (r healthReader) listNodes(ctx context.Context, filter string) ([]listedNode, api.QueryMeta, error) {
 	var listed []listedNode
 	meta, err := r.get(ctx, healthQuery{endpoint: "/v1/internal/ui/nodes", filter: filter}, &listed)
-	if !errors.Is(err, consul.ErrPermissionDenied) && !consul.HasStatus(err, http.StatusNotFound) {
+	if !isBlocked(err) {
 		return listed, meta, err
 	}
 
@@ -288,10 +327,10 @@ func (r healthReader) checksWithStatus(
 
 // checkFilter returns a filter expression that selects the checks of nodes and those of
 // scope.Service, whatever the case of its name. If that name cannot be quoted, or if scope covers
-// all services of some nodes, checkFilter returns "", which selects all checks.
+// other services, checkFilter returns "", which selects all checks.
 func checkFilter(scope HealthScope) string {
 	switch {
-	case len(scope.ServicesOf) > 0 || !strconv.CanBackquote(scope.Service):
+	case scope.AllCritical || !strconv.CanBackquote(scope.Service):
 		return ""
 	case scope.Service == "":
 		return nodeCheckFilter

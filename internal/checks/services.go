@@ -181,7 +181,24 @@ func (s Services) HasUnusualStatus() bool {
 
 // updatedBy is like [Snapshot.UpdatedBy], for the failing checks of the node.
 func (s Services) updatedBy(failing []Check) Services {
+	if s.staysPassing(failing) {
+		return s
+	}
 	return s.withChecks(append(asPassing(s.checks()), failing...))
+}
+
+// staysPassing reports whether no check was failing, and none is now.
+func (s Services) staysPassing(failing []Check) bool {
+	return len(failing) == 0 && !slices.ContainsFunc(s.All, Service.IsFailing)
+}
+
+// WithCritical returns the services as they are if these checks of the node are critical, and all
+// others pass. It adds the instances that only those checks show.
+func (s Services) WithCritical(critical []Check) Services {
+	if s.staysPassing(critical) {
+		return s
+	}
+	return NewServices(slices.Collect(maps.Values(s.instances)), append(asPassing(s.checks()), critical...))
 }
 
 // A ServiceList is an answer about the services of some nodes.

@@ -81,6 +81,9 @@ type Snapshot struct {
 	services map[Key]Services // only for the nodes whose services were read; see SetServices
 
 	areServicesFiltered bool
+
+	critical map[Key][]Check // see SetCritical
+	servers  []string        // see SetServers
 }
 
 // A Key identifies a node regardless of the case of its name, which Consul ignores.
@@ -157,13 +160,37 @@ func (s *Snapshot) SetServices(list ServiceList) {
 	s.areServicesFiltered = s.areServicesFiltered || list.IsFiltered
 }
 
+// SetCritical keeps those of the checks that are critical and belong to an instance. They do not affect
+// [Snapshot.Of] or [Snapshot.ServicesOf].
+func (s *Snapshot) SetCritical(all []Check) {
+	isOther := func(c Check) bool { return !c.IsOfService() || !c.isCritical() }
+	s.critical = ByNode(slices.DeleteFunc(slices.Clone(all), isOther))
+}
+
+// CriticalOn returns the checks of a node that [Snapshot.SetCritical] kept.
+func (s Snapshot) CriticalOn(name string) []Check { return s.critical[KeyOf(name)] }
+
+// SetServers names Consul's servers, for a snapshot whose services do not show them.
+func (s *Snapshot) SetServers(names []string) { s.servers = names }
+
+// IsServer reports whether the node's services or [Snapshot.SetServers] say that it is a server.
+func (s Snapshot) IsServer(name string) bool {
+	isNamed := func(server string) bool { return strings.EqualFold(server, name) }
+	return s.services[KeyOf(name)].IsServer || slices.ContainsFunc(s.servers, isNamed)
+}
+
+// HasAgent is like [Health.HasAgent].
+func (s Snapshot) HasAgent(name string) bool {
+	return slices.ContainsFunc(s.byKey[KeyOf(name)].checks, Check.isOfAgent)
+}
+
 // AreServicesFiltered reports whether [ServiceList.IsFiltered] was true for any of the services.
 func (s Snapshot) AreServicesFiltered() bool { return s.areServicesFiltered }
 
 // LacksServicesOf reports whether the snapshot has a node's agent, but not the list of its services.
 func (s Snapshot) LacksServicesOf(name string) bool {
 	_, isKnown := s.ServicesOf(name)
-	return !isKnown && slices.ContainsFunc(s.byKey[KeyOf(name)].checks, Check.isOfAgent)
+	return !isKnown && s.HasAgent(name)
 }
 
 // ServicesOf returns all services of a node, and whether the snapshot knows them.
@@ -178,6 +205,7 @@ func (s Snapshot) UpdatedBy(failing []Check) Snapshot {
 	failingByNode := ByNode(failing)
 
 	updated := Snapshot{byKey: maps.Clone(s.byKey), services: make(map[Key]Services)}
+	updated.SetCritical(failing)
 	for key, services := range s.services {
 		updated.services[key] = services.updatedBy(failingByNode[key])
 	}

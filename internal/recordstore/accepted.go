@@ -70,6 +70,11 @@ func (c acceptedCall) namesItsNodes() bool {
 	return hasOption(c.Options, "WithNodes")
 }
 
+// liftsFloors reports whether the call uses WithMinAvailable without a service, which only "0" can do.
+func (c acceptedCall) liftsFloors() bool {
+	return c.Service == "" && hasOption(c.Options, "WithMinAvailable")
+}
+
 // waitsForHealth reports whether the call uses WithMinHealthyTime.
 func (c acceptedCall) waitsForHealth() bool {
 	return hasOption(c.Options, "WithMinHealthyTime")
@@ -103,7 +108,12 @@ func (calls acceptedCalls) onlyAddsNames(call acceptedCall) bool {
 	if !call.namesItsNodes() {
 		return false
 	}
-	_, exists := calls[digestOf(except(call.Options, "WithNodes"))]
+
+	others := except(call.Options, "WithNodes")
+	if call.liftsFloors() {
+		others = except(others, "WithMinAvailable")
+	}
+	_, exists := calls[digestOf(others)]
 	return exists
 }
 
@@ -150,9 +160,26 @@ func (calls acceptedCalls) options() []Option {
 	return all
 }
 
-// missingIn returns the safeguards that a call with the given options must use, but omits.
+// safeguardsFor returns the safeguards of c that a later call with the given options must use.
+//
+// Lifting the floors restrains nothing, so a later call may omit that. The names then go with it, because
+// they say on which nodes the floors were lifted: the call for the rest of the fleet has floors instead.
+func (c acceptedCall) safeguardsFor(given []Option) []Option {
+	if !c.liftsFloors() || hasOption(given, "WithMinAvailable") {
+		return c.Options
+	}
+	return except(except(c.Options, "WithMinAvailable"), "WithNodes")
+}
+
+// missingIn returns the safeguards that a call with the given options must use, but omits. Each has its
+// newest value.
 func (calls acceptedCalls) missingIn(given []Option) []Option {
-	missing := without(calls.options(), given)
+	var needed []Option
+	for _, call := range calls.binding() {
+		needed = append(needed, without(call.safeguardsFor(given), needed)...)
+	}
+
+	missing := without(needed, given)
 	if hasOption(given, "WithBatches") {
 		return except(missing, "WithMaxFailures") // it then defaults to 1, the strictest value
 	}

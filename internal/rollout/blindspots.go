@@ -24,7 +24,7 @@ type ServiceOnNodes struct {
 func (h *Monitor) SeesNoServiceCheck() bool {
 	return h.members.watchesServices && !h.members.has(func(m *member) bool {
 		services, _ := h.answer.ServicesOf(m.Name)
-		return services.HasChecks || m.terms.OldServices != nil
+		return (m.IsSelected() && services.HasChecks) || m.terms.OldServices != nil
 	})
 }
 

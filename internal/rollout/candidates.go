@@ -12,23 +12,23 @@ import (
 // such commands.
 func (r *Rollout) newPlanner(isCandidate func(*member) bool) *planner {
 	p := &planner{sizes: r.config.Batches, total: r.numAlive, floor: r.floor.size}
-	if r.members.watchesServices {
-		p.quotas = newQuotas()
-	}
 	willSucceed := func(m *member) bool { return m.isOnCourse() && !isCandidate(m) }
+
+	var shares map[*member]*share
+	if r.members.watchesServices {
+		p.tally, shares = r.countServices(willSucceed)
+	}
 
 	candidates := make([]candidate, 0, r.set.Count(nodes.Waiting))
 	for m := range r.members.all {
 		// Count only selected nodes. A success on a node that is merely in the record, such as a
 		// staging node, does not replace a canary.
-		isSuccess := m.IsSelected() && willSucceed(m)
-		membership := r.addToQuotas(p.quotas, m, isSuccess)
-		if isSuccess {
-			p.countSuccess(!m.baseline.OutOfService, membership)
+		if m.IsSelected() && willSucceed(m) {
+			p.countSuccess(!m.baseline.OutOfService, shares[m])
 		}
 		if isCandidate(m) {
 			c := r.candidateOf(m)
-			c.membership = membership
+			c.share = shares[m]
 			candidates = append(candidates, c)
 		}
 	}
@@ -42,42 +42,8 @@ func (r *Rollout) newPlanner(isCandidate func(*member) bool) *planner {
 	return p
 }
 
-// addToQuotas adds a node to q, and returns its membership. It returns nil if q is nil, or if the node
-// is not selected, was passed over as down, or has services that are not known.
-func (r *Rollout) addToQuotas(q *quotas, m *member, willSucceed bool) *membership {
-	resident := r.Health.census.of(m.Name)
-	if q == nil || !m.IsSelected() || m.Phase == nodes.Down || resident == nil {
-		return nil
-	}
-
-	// A service or node that the gate drained is still part of a batch, and so takes up its quota.
-	isAtGate := m.isWaiting() && m.services.IsAtGate
-	membership := q.add(m.Name, m.serves(resident.services, isAtGate || willSucceed))
-	q.addToCohorts(membership, m.baseline, m.services)
-
-	health := m.healthIn(r.Health.answer)
-	isUp := willSucceed || m.isDrained(health) || WhyDown(health, false) == ""
-	if isUp && !m.HasFailed() {
-		q.fleet++
-	}
-	if isUp && resident.services.IsServer {
-		membership.join(&q.servers) // a server votes whatever its checks say
-	}
-
-	isServing := !health.Level.IsOutOfService()
-	if m.isWaiting() {
-		// The baseline ignores maintenance that this call's gate began. A node that an earlier call's
-		// gate left in maintenance will not start.
-		isServing = !m.baseline.OutOfService || (isAtGate && !health.IsInMaintenance())
-	}
-	if isServing {
-		membership.serve()
-	}
-	return membership
-}
-
 // candidateOf returns what the planner needs to know about a node that is waiting for a batch, apart
-// from its membership.
+// from its share.
 func (r *Rollout) candidateOf(m *member) candidate {
 	c := candidate{name: m.Name, level: checks.Healthy, hasServed: !m.baseline.OutOfService}
 	if r.Health.isOn() {
@@ -86,4 +52,95 @@ func (r *Rollout) candidateOf(m *member) candidate {
 		c.isPostponed = m.postponed
 	}
 	return c
+}
+
+// countServices counts the census as the next batch will find it, and returns the shares of the members.
+func (r *Rollout) countServices(willSucceed func(*member) bool) (*tally, map[*member]*share) {
+	census := r.Health.census
+	t := newTally()
+	shares := make(map[*member]*share, len(r.set.All()))
+	isCounted := make([]bool, len(census.residents))
+
+	for m := range r.members.all {
+		resident := census.of(m.Name)
+		if resident == nil || m.Phase == nodes.Down || isCounted[resident.serial] {
+			continue
+		}
+		isCounted[resident.serial] = true
+
+		isUp := willSucceed(m) || m.isUp(r.Health.answer)
+		shares[m] = t.add(m.Name, m.entries(resident, willSucceed(m)), m.IsSelected() && isUp)
+		if m.IsSelected() {
+			shares[m].cohorts = t.cohortsOf(m.baseline, m.services)
+		}
+		if m.IsSelected() && isUp && !m.HasFailed() {
+			t.fleet++
+		}
+	}
+
+	isUnended := make(map[*resident]bool)
+	for _, name := range r.floor.unended {
+		isUnended[census.of(name)] = true
+	}
+	for _, resident := range census.residents {
+		if !isCounted[resident.serial] {
+			t.add(resident.name, entriesOfBystander(resident, isUnended[resident]), false)
+		}
+	}
+	if !r.config.LiftsFloors {
+		t.setFloors(r.config.Batches)
+	}
+	return t, shares
+}
+
+// entriesOfBystander returns the services of a node that the call neither starts nor judges. For
+// isUnended, see Selection.Unended.
+func entriesOfBystander(resident *resident, isUnended bool) []entry {
+	entries := make([]entry, len(resident.listings))
+	for i, l := range resident.listings {
+		entries[i].listing = l
+		if isUnended {
+			entries[i].outage = Down
+		}
+	}
+	return entries
+}
+
+// entries returns the services of the node as the next batch will find them.
+func (m *member) entries(resident *resident, willSucceed bool) []entry {
+	entries := make([]entry, len(resident.listings))
+	for i, l := range resident.listings {
+		entries[i] = entry{listing: l, isAwaited: l.key == serversKey}
+	}
+
+	isOwed := m.owesServices()
+	for _, need := range m.services.Needs {
+		if !need.isWatched() {
+			continue
+		}
+
+		i := indexOfService(resident.listings, need.key())
+		if i >= 0 {
+			entries[i].isAwaited = true
+			entries[i].isOwed = isOwed
+		} else if isOwed {
+			gone := listing{key: need.key(), name: need.Name, outage: Deregistered}
+			entries = append(entries, entry{listing: gone, isAwaited: true, isOwed: true})
+		}
+	}
+
+	for i := range entries {
+		e := &entries[i]
+		switch {
+		case m.HasFailed():
+			e.outage = Failed
+		case willSucceed && m.judged && (e.runs || e.isOwed):
+			e.runs = true
+			e.outage = 0
+		case e.isOwed && m.services.IsAtGate:
+			e.runs = true // what the gate drained is still part of a batch, and so takes up its quota
+			e.isDrained = e.isOut() && m.approved && m.admitted
+		}
+	}
+	return entries
 }

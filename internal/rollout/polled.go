@@ -1,6 +1,10 @@
 package rollout
 
-import "time"
+import (
+	"time"
+
+	"github.com/consulexec/consulexec/internal/nodes"
+)
 
 // This file applies the results of health polls. All times here are wall-clock times. The run's
 // clock stops during an outage of Consul, but a wait accounts for outages itself.
@@ -26,7 +30,18 @@ func (r *Rollout) BeginWait(now time.Time) {
 
 	// Report a wait for the floor at once, based on the last answer.
 	r.Health.begin(r.floor.newWait(now, deadline))
-	r.Health.report(r.floor.report())
+	r.Health.report(r.floorReport())
+}
+
+// floorReport describes what a wait for the floor is waiting for.
+func (r *Rollout) floorReport() nodes.WaitReport {
+	if !r.members.watchesServices {
+		return r.floor.report()
+	}
+
+	report := holdReport(holdsOn(r.newPlanner((*member).awaitsBatch).queue.remaining()))
+	report.Until = r.floor.deadline
+	return report
 }
 
 // Polled applies a poll to the current wait, and may end the wait. It returns the total time for
@@ -56,7 +71,7 @@ func (r *Rollout) Polled(poll Poll) (outages time.Duration) {
 		// the floor cannot fail the node, so switch to a wait for health.
 		r.Health.requireWait()
 	case r.Next() == WaitForFloor && r.floor.mayWait():
-		r.Health.reportIfNews(r.floor.report())
+		r.Health.reportIfNews(r.floorReport())
 	default:
 		r.Health.endFloorWait(poll) // Advance decides what follows
 	}

@@ -102,3 +102,9 @@ func lostServices(lost []Need, current checks.Services) nodes.Check {
 		return otherLoss(text)
 	}
 }
+
+// outService describes a node on which the service of a hold is out.
+func outService(hold Hold, outage Outage) nodes.Check {
+	const format = "service %s is out there (%v), and so can't spare %s"
+	return otherLoss(fmt.Sprintf(format, hold.Service, outage, hold.Held[0]))
+}

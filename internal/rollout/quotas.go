@@ -1,11 +1,6 @@
 package rollout
 
-import (
-	"maps"
-	"slices"
-
-	"github.com/consulexec/consulexec/internal/checks"
-)
+import "slices"
 
 // This file limits the batches of a run that watches all services, in two ways:
 //
@@ -21,7 +16,7 @@ const serviceShare = 4
 
 // A serviceQuota limits how many nodes of one service a batch may hold.
 type serviceQuota struct {
-	nodes   []string // the selected nodes on which the service is serving
+	nodes   []string // the selected nodes that run the service, whatever their own checks say
 	inBatch int
 }
 
@@ -32,6 +27,16 @@ func (q *serviceQuota) limit(size, fleet int) int {
 	return max(quarter, len(q.nodes)*size/max(fleet, 1))
 }
 
+// witnesses returns the nodes whose services must be known afresh, to be sure that a batch may hold n
+// nodes of the service. They are at most a quarter, rounded up, as soon as 4 × (n - 1) + 1 nodes are
+// seen to run it, whatever became of the rest.
+func (q *serviceQuota) witnesses(n int) []string {
+	if n == 1 {
+		return nil // the node is its own witness
+	}
+	return q.nodes[:min(serviceShare*(n-1)+1, len(q.nodes))]
+}
+
 // A cohort is a set of nodes that are canaries for each other. The sizes of the batches apply to each
 // cohort separately, according to its own successes.
 type cohort struct {
@@ -39,161 +44,47 @@ type cohort struct {
 	inBatch   int
 }
 
-// A cohortKey identifies the nodes on which a service is watched.
-type cohortKey struct {
-	service checks.ServiceKey
-	passing int // how many passing instances the nodes need, or anyNumber
-}
-
-const anyNumber = -1
-
-// quotas holds the quotas and cohorts of all nodes.
-type quotas struct {
-	fleet     int          // the selected nodes that are up and have not failed
-	servers   serviceQuota // of Consul
-	byService map[checks.ServiceKey]*serviceQuota
-	cohorts   map[cohortKey]*cohort
-
-	// intact has the nodes that served, with a passing instance of each service. An earlier attempt
-	// may have harmed any other node already, so a success there says too little about these.
-	intact cohort
-}
-
-func newQuotas() *quotas {
-	return &quotas{
-		byService: make(map[checks.ServiceKey]*serviceQuota),
-		cohorts:   make(map[cohortKey]*cohort),
-	}
-}
-
-// A membership lists the quotas and cohorts of one node. A nil membership has none.
-type membership struct {
-	node    string
-	quotas  []*serviceQuota
-	cohorts []*cohort
-
-	// dormant has the quotas for which the node counts only once it is serving.
-	dormant []*serviceQuota
-}
-
-// add adds a selected node. serves lists the services that are serving there as long as the node
-// itself is.
-func (q *quotas) add(node string, serves []checks.ServiceKey) *membership {
-	m := &membership{node: node, dormant: make([]*serviceQuota, 0, len(serves))}
-	for _, key := range serves {
-		m.dormant = append(m.dormant, entryOf(q.byService, key))
-	}
-	return m
-}
-
-// addToCohorts adds a node to the cohorts of its baseline.
-func (q *quotas) addToCohorts(m *membership, baseline Baseline, services Services) {
-	m.cohorts = make([]*cohort, 0, 1+2*len(services.Needs))
+// cohortsOf returns the cohorts of a selected node with this baseline.
+func (t *tally) cohortsOf(baseline Baseline, services Services) []*cohort {
+	cohorts := make([]*cohort, 0, 1+2*len(services.Needs))
 	if !baseline.OutOfService && services.haveAllPassed() {
-		m.cohorts = append(m.cohorts, &q.intact)
+		cohorts = append(cohorts, &t.intact)
 	}
 
 	// A node on which an earlier attempt killed one of two instances needs only one. It would pass a
 	// retry, so it must not be the canary of the nodes that need two.
 	for _, need := range services.Needs {
 		if need.isWatched() {
-			key := checks.ServiceKeyOf(need.Name)
-			m.cohorts = append(m.cohorts,
-				entryOf(q.cohorts, cohortKey{service: key, passing: anyNumber}),
-				entryOf(q.cohorts, cohortKey{service: key, passing: need.Passing}))
+			s := t.service(need.key(), need.Name)
+			cohorts = append(cohorts, &s.watched, s.cohortThatNeeds(need.Passing))
 		}
 	}
+	return cohorts
 }
 
-// entryOf returns the entry of a map, which it adds if necessary.
-func entryOf[K comparable, V any](entries map[K]*V, key K) *V {
-	entry := entries[key]
-	if entry == nil {
-		entry = new(V)
-		entries[key] = entry
+// cohortThatNeeds returns the cohort of the nodes that need this many passing instances.
+func (s *serviceTally) cohortThatNeeds(passing int) *cohort {
+	if s.byPassing == nil {
+		s.byPassing = make(map[int]*cohort)
 	}
-	return entry
+	if s.byPassing[passing] == nil {
+		s.byPassing[passing] = new(cohort)
+	}
+	return s.byPassing[passing]
 }
 
-// join counts the node for some quotas.
-func (m *membership) join(quotas ...*serviceQuota) {
-	for _, quota := range quotas {
-		quota.nodes = append(quota.nodes, m.node)
-	}
-	m.quotas = append(m.quotas, quotas...)
-}
-
-// serve counts the node for its services, unless it counts already.
-func (m *membership) serve() {
-	m.join(m.dormant...)
-	m.dormant = nil
-}
-
-// succeed counts a success on the node, which is healthy afterwards.
-func (m *membership) succeed() {
-	if m == nil {
-		return
-	}
-
-	m.serve()
-	for _, c := range m.cohorts {
-		c.successes++
-	}
-}
-
-// countInBatch adds the node to the batch if n is 1, and removes it if n is -1.
-func (m *membership) countInBatch(n int) {
-	if m == nil {
-		return
-	}
-
-	for _, c := range m.cohorts {
-		c.inBatch += n
-	}
-	for _, quota := range m.quotas {
-		quota.inBatch += n
-	}
-}
-
-// allow reports whether the node fits into the batch. size is the size of that batch, and sizeAfter
-// returns the size after a number of successes.
-func (q *quotas) allow(m *membership, size int, sizeAfter func(successes int) int) bool {
-	if m == nil {
+// isWithinQuotas reports whether the node fits into the batch. size is the size of that batch, and
+// sizeAfter returns the size after a number of successes.
+func (t *tally) isWithinQuotas(sh *share, size int, sizeAfter func(successes int) int) bool {
+	if sh == nil {
 		return true
 	}
 
-	isFull := func(quota *serviceQuota) bool { return quota.inBatch >= quota.limit(size, q.fleet) }
-	if slices.ContainsFunc(m.quotas, isFull) {
+	isFull := func(quota *serviceQuota) bool { return quota.inBatch >= quota.limit(size, t.fleet) }
+	if slices.ContainsFunc(sh.quotas, isFull) {
 		return false
 	}
 
 	lacksCanary := func(c *cohort) bool { return c.inBatch >= sizeAfter(c.successes) }
-	return !slices.ContainsFunc(m.cohorts, lacksCanary)
-}
-
-// witnessesOf returns nodes whose services must be known afresh, in addition to those of the batch,
-// to be sure that the batch is within its quotas.
-//
-// Reading all nodes before each batch would take quadratic time. But n nodes of a service are at most
-// a quarter, rounded up, as soon as 4 × (n - 1) + 1 nodes are seen to serve it, whatever became of the rest.
-func witnessesOf(batch []candidate) []string {
-	inBatch := make(map[*serviceQuota]int)
-	for _, c := range batch {
-		if c.membership != nil {
-			for _, quota := range c.membership.quotas {
-				inBatch[quota]++
-			}
-		}
-	}
-
-	witnesses := make(map[string]bool)
-	for quota, n := range inBatch {
-		if n == 1 {
-			continue // the node is its own witness
-		}
-		for _, name := range quota.nodes[:min(serviceShare*(n-1)+1, len(quota.nodes))] {
-			witnesses[name] = true
-		}
-	}
-	return slices.Sorted(maps.Keys(witnesses))
+	return !slices.ContainsFunc(sh.cohorts, lacksCanary)
 }

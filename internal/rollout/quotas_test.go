@@ -139,7 +139,7 @@ func TestQuotasLeaveAloneAUniformFleetAndABatchOfAllNodes(t *testing.T) {
 	for seed := range uint64(30) {
 		check(randomFleet(seed), []Size{{N: 100, Percent: true}})
 
-		size := 1 + int(seed)
+		size := 9 + int(seed) // in a smaller fleet, the floor makes some batches smaller
 		uniform := newMixedFleet(size, 2, func() int { return size })
 		for _, sizes := range [][]Size{canaryThenTenth, canaryThenHalf, canaryThenAll, fiveAtATime} {
 			check(uniform, sizes)

@@ -72,8 +72,13 @@ func (r *Rollout) Restore(history History, now time.Time) {
 
 	var writtenOff []string
 	for name := range history.Nodes.WrittenOff {
-		if history.Health[name].Verdict.Kind == nodes.Unhealthy {
+		recorded := history.Health[name]
+		isUnhealthy := recorded.Verdict.Kind == nodes.Unhealthy
+		if isUnhealthy {
 			writtenOff = append(writtenOff, name)
+		}
+		if r.members.watchesServices && (isUnhealthy || !recorded.Services.IsVerified) {
+			r.Health.census.expect(name, recorded.Services)
 		}
 	}
 	r.floor.restore(writtenOff)

@@ -21,6 +21,8 @@ type Need struct {
 	IsMixed bool
 }
 
+func (n Need) key() checks.ServiceKey { return checks.ServiceKeyOf(n.Name) }
+
 // isWatched reports whether the service was serving. If it was not, it cannot come back worse.
 func (n Need) isWatched() bool { return n.Serving > 0 }
 
@@ -64,10 +66,17 @@ func (s Services) WatchesAny() bool {
 
 // watches reports whether the named service was serving.
 func (s Services) watches(name string) bool {
-	key := checks.ServiceKeyOf(name)
-	return slices.ContainsFunc(s.Needs, func(n Need) bool {
-		return n.isWatched() && checks.ServiceKeyOf(n.Name) == key
-	})
+	return s.needFor(checks.ServiceKeyOf(name)).isWatched()
+}
+
+// needFor returns the need for a service, or the zero value.
+func (s Services) needFor(key checks.ServiceKey) Need {
+	for _, need := range s.Needs {
+		if need.key() == key {
+			return need
+		}
+	}
+	return Need{}
 }
 
 // haveAllPassed reports whether each service had a passing instance.
@@ -102,14 +111,12 @@ func needsFor(current checks.Services, old *Services) []Need {
 // higherNeeds returns one need for each service in a or b, which is the higher of the two.
 func higherNeeds(a, b []Need) []Need {
 	all := slices.Concat(a, b)
-	slices.SortStableFunc(all, func(x, y Need) int {
-		return cmp.Compare(checks.ServiceKeyOf(x.Name), checks.ServiceKeyOf(y.Name))
-	})
+	slices.SortStableFunc(all, func(x, y Need) int { return cmp.Compare(x.key(), y.key()) })
 
 	var merged []Need
 	for _, need := range all {
 		last := len(merged) - 1
-		if last < 0 || checks.ServiceKeyOf(merged[last].Name) != checks.ServiceKeyOf(need.Name) {
+		if last < 0 || merged[last].key() != need.key() {
 			merged = append(merged, need)
 			continue
 		}

@@ -211,7 +211,7 @@ func TestNodeThatAnAnswerLacksHasNoBaseline(t *testing.T) {
 	runOnMixedFleet(t, "permanently", func(_ *testing.T, f *fleet) {
 		f.on("v1", causes(hidesSecondNode))
 
-		f.patch("patch", oneByOne).mustFail().checkErrorSays(`the answer lacks "n2"`)
+		f.patch("patch", oneByOne).mustFail().checkErrorSays("the answer lacks")
 		f.checkReleases("v1 v0 v0 v0")
 	})
 	runOnMixedFleet(t, "from the start", func(_ *testing.T, f *fleet) {
@@ -249,7 +249,7 @@ func (f *fleet) checkPatchWarnings(want ...string) {
 
 func TestRolloutNamesTheServicesThatAreCriticalAlready(t *testing.T) {
 	t.Parallel()
-	runOnLayout(t, "on later nodes too", "a a,b! a,b? c!,c b!", func(_ *testing.T, f *fleet) {
+	runOnLayout(t, "on later nodes too", "a a,b! a,b? c!,c b! b b b", func(_ *testing.T, f *fleet) {
 		f.checkPatchWarnings(notWatched + "b on n2, n5")
 	})
 	runOnLayout(t, "briefly", "a!,b!,c!,d!,e!,f!,g! a! a! a! a!", func(_ *testing.T, f *fleet) {

@@ -83,19 +83,19 @@ func TestBatchesSpareEveryService(t *testing.T) {
 			layout: "db db db db db - - - -", sizes: "3", want: "n1 n2 n6 | n3 n4 n7 | n5 n8 n9",
 		},
 		"a larger share of the fleet is rounded down": {
-			layout: "db db db db db - - -", sizes: "6", want: "n1 n2 n3 n6 n7 n8 | n4 n5",
+			layout: "db db db db db db db - -", sizes: "5", want: "n1 n2 n3 n8 n9 | n4 n5 n6 | n7",
 		},
 		"every service of a node counts": {
 			layout: "db,mq db mq - - - - -", sizes: "3", want: "n1 n4 n5 | n2 n3 n6 | n7 n8",
 		},
 		"a warning is serving":      {layout: "db db? - - -", sizes: "2", want: "n1 n3 | n2 n4 | n5"},
-		"a critical service is not": {layout: "db db! db - -", sizes: "2", want: "n1 n2 | n3 n4 | n5"},
+		"a critical service is not": {layout: "db db! db db -", sizes: "2", want: "n1 n2 | n3 n5 | n4"},
 		"names ignore case":         {layout: "db DB - - -", sizes: "2", want: "n1 n3 | n2 n4 | n5"},
 		"Nomad's tasks":             {layout: "nomad nomad - - -", sizes: "2", want: "n1 n2 | n3 n4 | n5"},
 		"the last live node":        {layout: "db", sizes: "1", want: "n1"},
-		"all at once":               {layout: "db db zk zk zk,db!", sizes: "100%", want: "n1 n2 n3 n4 n5"},
+		"all at once":               {layout: "db db zk zk zk,mq!", sizes: "100%", want: "n1 n2 n3 n4 n5"},
 		"a uniform fleet": {
-			layout: "a,b a,b a,b a,b a,b", sizes: "1,3", want: "n1 | n2 n3 n4 | n5",
+			layout: "a,b a,b a,b a,b a,b a,b", sizes: "1,3", want: "n1 | n2 n3 n4 | n5 n6",
 		},
 
 		"each service has a canary": {
@@ -199,8 +199,9 @@ func TestQuotasDoNotWithdrawABatchAfterItsGate(t *testing.T) {
 		shrinks := consulexec.WithGate(func(_ context.Context, next []string, _ *consulexec.Result) error {
 			asked = append(asked, strings.Join(next, " "))
 			if len(asked) == 1 {
-				f.SetServices("n2", exectest.WithService("db"), exectest.WithService("new"))
-				f.SetServices("n1", exectest.WithService("db"), exectest.WithService("new"))
+				for _, node := range f.names[:4] {
+					f.SetServices(node, exectest.WithService("db"), exectest.WithService("new"))
+				}
 			}
 			return nil
 		})

@@ -41,10 +41,10 @@ func releasedSelections() []releasedRecord {
 			name:    "waiting-for-health-without-a-service",
 			nodes:   mixedFleet,
 			options: checked(),
-			history: func(c *cluster, opts options) {
+			history: withSpareNode(func(c *cluster, opts options) {
 				callThatDiesAfter(minHealthyTime/2)(c, opts)
 				webDeregisters(c, "n01")
-			},
+			}),
 			wantStatus:    "waiting_for_health; n01: unverified, n02: pending, n03: pending",
 			wantBatch:     "1 of 2",
 			wantUntil:     firstPollAfter + minHealthyTime,
@@ -58,10 +58,10 @@ func releasedSelections() []releasedRecord {
 			name:    "halted-by-a-lost-service",
 			nodes:   mixedFleet,
 			options: checked(),
-			history: func(c *cluster, opts options) {
+			history: withSpareNode(func(c *cluster, opts options) {
 				c.atStartOn("n01", func() { c.SetServices("n01", hasWeb) })
 				completedCall(c, opts)
-			},
+			}),
 			wantStatus:      "halted; n01: unhealthy, n02: skipped, n03: skipped",
 			wantBatch:       "1 of 2",
 			wantErr:         "service cache was passing",

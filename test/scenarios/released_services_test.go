@@ -11,6 +11,16 @@ import (
 
 // This file has the released records of runs that watch all services. See released_records_test.go.
 
+// withSpareNode returns a history during which the server provides the services too. The release that
+// wrote the record had no floors, which would otherwise change the batches.
+func withSpareNode(history func(*cluster, options)) func(*cluster, options) {
+	return func(c *cluster, opts options) {
+		c.SetServices("server", hasWeb, exectest.WithService("cache"))
+		history(c, opts)
+		c.SetServices("server")
+	}
+}
+
 // releasedServices returns the records that list the services of their nodes by name alone.
 func releasedServices() []releasedRecord {
 	const allSucceeded = "succeeded; n01: exit 0, n02: exit 0, n03: exit 0"
@@ -24,10 +34,10 @@ func releasedServices() []releasedRecord {
 			name:    "waiting-for-health-with-two-instances",
 			nodes:   withAgents(withCaches(), secondCache, 1, 2, 3),
 			options: checked(),
-			history: func(c *cluster, opts options) {
+			history: withSpareNode(func(c *cluster, opts options) {
 				callThatDiesAfter(minHealthyTime/2)(c, opts)
 				c.SetHealth("n01", "cache-2", api.HealthCritical)
-			},
+			}),
 			wantStatus:    "waiting_for_health; n01: unverified, n02: pending, n03: pending",
 			wantBatch:     "1 of 2",
 			wantUntil:     firstPollAfter + minHealthyTime,
@@ -41,14 +51,14 @@ func releasedServices() []releasedRecord {
 			name:    "halted-by-a-lost-service-after-a-failing-one",
 			nodes:   withCaches(),
 			options: checked(batchesOfOne),
-			history: func(c *cluster, opts options) {
+			history: withSpareNode(func(c *cluster, opts options) {
 				c.SetHealth("n01", "cache", api.HealthCritical)
 				c.atStartOn("n02", func() { c.SetServices("n02", hasWeb) })
 				completedCall(c, opts)
 				c.atStartOn("n02", nil)
 				c.SetServices("n01")
 				c.SetServices("n02", hasWeb, hasCache)
-			},
+			}),
 			wantStatus:    "halted; n01: exit 0, n02: unhealthy, n03: skipped",
 			wantBatch:     "2 of 3",
 			wantErr:       "service cache was passing",
@@ -62,10 +72,10 @@ func releasedServices() []releasedRecord {
 			name:    "interrupted-at-a-gate-without-a-service",
 			nodes:   withCaches(),
 			options: checked(gateBefore("n02", func() { time.Sleep(time.Minute) })),
-			history: func(c *cluster, opts options) {
+			history: withSpareNode(func(c *cluster, opts options) {
 				callThatDiesAfter(time.Minute)(c, opts)
 				c.SetServices("n02", hasWeb)
-			},
+			}),
 			wantStatus:    "interrupted; n01: exit 0, n02: pending, n03: pending",
 			wantBatch:     "1 of 2",
 			wantContinued: allSucceeded,
@@ -78,11 +88,11 @@ func releasedServices() []releasedRecord {
 			name:    "interrupted-rollback-without-a-service",
 			nodes:   withCaches(),
 			options: checked(consulexec.WithRollbackOf(earlierID)),
-			history: func(c *cluster, opts options) {
+			history: withSpareNode(func(c *cluster, opts options) {
 				c.pastRun(earlierID, checked(onFleet)...)
 				c.crashAt(consulexec.EventAck, "n01", opts...)
 				c.atStartOn("n02", func() { c.SetServices("n02", hasWeb) })
-			},
+			}),
 			wantStatus:    "interrupted; n01: pending, n02: pending, n03: pending",
 			wantBatch:     "1 of 2",
 			wantContinued: allSucceeded,

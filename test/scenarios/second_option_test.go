@@ -34,7 +34,7 @@ var secondOptions = map[string]options{
 	"WithMaxNodes":        {consulexec.WithMaxNodes(2)},
 	"WithConcurrency":     {consulexec.WithConcurrency(2)},
 	"WithBatches":         {consulexec.WithBatches("2")},
-	"WithMinHealthyTime":  {consulexec.WithBatches("2"), consulexec.WithMinHealthyTime(time.Second)},
+	"WithMinHealthyTime":  {consulexec.WithBatches("2"), consulexec.WithMinHealthyTime(time.Second), withoutFloor},
 	"WithGate":            {approvingGate},
 	"WithID":              {withID},
 	"WithoutReplay":       {withID, consulexec.WithoutReplay()},
