@@ -31,6 +31,8 @@ type advisor struct {
 	hasWarnedOfContext   bool
 	hasWarnedOfTooFewUp  bool
 	hasWarnedOfHidden    bool
+	hasWarnedOfOrder     bool
+	hasLookedAtOrder     bool
 	longestLag           time.Duration   // of the checks that warnOfSlowCheck has named
 	tooSlow              map[string]bool // the IDs of the checks that warnOfTooSlowChecks has named
 
@@ -95,16 +97,38 @@ func (a *advisor) warnOfServices(toBeJudged []*nodes.Node) {
 			a.warn(untimed[0].Nodes[0], explain.UntimedServices(a.cfg, untimed))
 		}
 	}
-	a.warnOfUnwatched(a.rollout.UpcomingBatch())
+	a.warnOfBatch(a.rollout.UpcomingBatch())
 }
 
-// warnOfUnwatched warns about services that are not watched because they are critical already, if a
-// batch is about to begin. Before the call's first batch, it covers all nodes that are still to start.
-// It names each service only once.
-func (a *advisor) warnOfUnwatched(batch []string) {
-	if len(batch) == 0 {
+// warnOfBatch issues the warnings that are due if this batch is about to begin. batch may be empty.
+func (a *advisor) warnOfBatch(batch []string) {
+	if len(batch) > 0 {
+		a.warnOfUnwatched(batch)
+		a.warnOfOrder(batch)
+	}
+}
+
+// warnOfOrder warns if a batch does not keep the order of WithNodes. Before the call's first batch, it
+// covers all batches that are expected.
+func (a *advisor) warnOfOrder(batch []string) {
+	if a.hasWarnedOfOrder || a.cfg.Names == nil || !a.rollout.MayOvertake() {
 		return
 	}
+
+	if !a.hasLookedAtOrder {
+		a.hasLookedAtOrder = true
+		batch = a.rollout.ExpectedOrder()
+	}
+	if a.rollout.WouldOvertake(batch) {
+		a.hasWarnedOfOrder = true
+		a.warn("", explain.OrderNotKept(a.cfg))
+	}
+}
+
+// warnOfUnwatched warns about services that are not watched because they are critical already.
+// Before the call's first batch, it covers all nodes that are still to start. It names each service only
+// once.
+func (a *advisor) warnOfUnwatched(batch []string) {
 	names := batch
 	if a.unwatched == nil {
 		a.unwatched = make(map[checks.ServiceKey]bool)

@@ -17,6 +17,7 @@ func (r *Rollout) newPlanner(isCandidate func(*member) bool) *planner {
 	var shares map[*member]*share
 	if r.members.watchesServices {
 		p.tally, shares = r.countServices(willSucceed)
+		p.keepsOrder = r.config.KeepsOrder
 	}
 
 	candidates := make([]candidate, 0, r.set.Count(nodes.Waiting))
