@@ -74,6 +74,11 @@ func (s Service) IsFailing() bool {
 	return slices.ContainsFunc(s.Checks, Check.isFailing)
 }
 
+// IsInMaintenance reports whether any instance of the service is in maintenance.
+func (s Service) IsInMaintenance() bool {
+	return slices.ContainsFunc(s.Checks, Check.isMaintenance)
+}
+
 // newService returns the service whose instances have these checks.
 func newService(name string, byInstance [][]Check) Service {
 	s := Service{Name: name, Checks: slices.Concat(byInstance...)}

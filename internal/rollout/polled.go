@@ -25,12 +25,23 @@ func (r *Rollout) BeginWait(now time.Time) {
 	deadline := now.Add(r.config.HealthyDeadline)
 	if r.Next() != WaitForFloor {
 		r.Health.begin(newWait(now, deadline))
+		r.noteIfLastWait()
 		return
 	}
 
 	// Report a wait for the floor at once, based on the last answer.
 	r.Health.begin(r.floor.newWait(now, deadline))
 	r.Health.report(r.floorReport())
+}
+
+// noteIfLastWait tells a wait for health that is under way whether any node can start after it. The others
+// may be down, or held by a floor.
+func (r *Rollout) noteIfLastWait() {
+	if !r.members.watchesServices || !r.Health.IsWaiting() {
+		return
+	}
+	isLast := r.set.Count(nodes.Waiting) == 0 || r.newPlanner((*member).awaitsBatch).next().batch == nil
+	r.Health.expectLastWait(isLast)
 }
 
 // floorReport describes what a wait for the floor is waiting for.
@@ -66,6 +77,7 @@ func (r *Rollout) Polled(poll Poll) (outages time.Duration) {
 	switch {
 	case !w.isForFloor:
 		r.Health.judge(poll.EndedAt)
+		r.noteIfLastWait()
 	case r.Health.hasRelapse():
 		// A node that succeeded is no longer passing, possibly because of the release. A wait for
 		// the floor cannot fail the node, so switch to a wait for health.

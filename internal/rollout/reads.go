@@ -24,7 +24,7 @@ func (r *Rollout) ServicesInPoll() []string {
 		return r.Health.census.names(func(*resident) bool { return true })
 	}
 
-	var names []string
+	names := r.Health.lookBack().names()
 	for m := range r.members.all {
 		if m.awaitsServices() {
 			names = append(names, m.Name)

@@ -58,7 +58,9 @@ func (r *Rollout) Restore(history History, now time.Time) {
 		if (isAckNew || isRetracted) && r.members.watchesServices {
 			m.services = recorded.Services
 		}
-		if recorded.Verdict.Kind == nodes.Healthy {
+
+		// This call may have revoked the verification, and not saved that yet.
+		if recorded.Verdict.Kind == nodes.Healthy && m.Verdict.Kind != nodes.Unhealthy {
 			m.verifyServices()
 		}
 	})

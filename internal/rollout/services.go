@@ -48,8 +48,8 @@ type Services struct {
 	// drained services, which have to come back, so no later answer lowers a need.
 	IsAtGate bool
 
-	// IsVerified is true once a wait has found the node healthy. A later outage of a service then halts
-	// nothing, and Needs only says for which nodes this one is a canary, and what a rollback watches.
+	// IsVerified is true once a wait has found the node healthy. Needs then only says for which nodes
+	// this one is a canary, which services can die late (see late.go), and what a rollback watches.
 	IsVerified bool
 }
 
