@@ -36,6 +36,11 @@ func (c Count) Max(other Count) Count {
 	return Count{Passing: max(c.Passing, other.Passing), Serving: max(c.Serving, other.Serving)}
 }
 
+// Min returns the lower of each number in c and other.
+func (c Count) Min(other Count) Count {
+	return Count{Passing: min(c.Passing, other.Passing), Serving: min(c.Serving, other.Serving)}
+}
+
 // add counts an instance that has these checks.
 func (c *Count) add(own []Check) {
 	if !slices.ContainsFunc(own, Check.isFailing) {

@@ -101,9 +101,17 @@ func needsFor(current checks.Services, old *Services) []Need {
 
 	needs := make([]Need, 0, len(current.All))
 	for _, service := range current.All {
-		if old == nil || old.watches(service.Name) { // a rollback may remove what that run added
-			needs = append(needs, Need{Name: service.Name, Count: service.Count(), IsMixed: service.IsMixed})
+		need := Need{Name: service.Name, Count: service.Count(), IsMixed: service.IsMixed}
+
+		// A rollback may remove the services and instances that its run added.
+		if old != nil {
+			before := old.needFor(need.key())
+			if !before.isWatched() {
+				continue
+			}
+			need.Count = need.Min(before.Count)
 		}
+		needs = append(needs, need)
 	}
 	return needs
 }
