@@ -1,9 +1,11 @@
 package readsinput
 
 import (
+	"cmp"
 	"path"
 	"regexp"
 	"slices"
+	"strings"
 )
 
 // A reader is one way to call a program so that it reads its input.
@@ -45,11 +47,21 @@ const (
 type wrapper struct {
 	names    list
 	options  options
-	operands int // how many precede the command
+	needs    list // if not empty, one of these options must be present
+	operands int  // how many precede the command
+
+	// shellFlags may stand in place of the command. The next word is then a command for a shell.
+	shellFlags list
 }
 
 // assignmentPattern matches an argument with which env or sudo sets a variable.
 var assignmentPattern = regexp.MustCompile(`^\w+=`)
+
+// stdinArgumentPattern matches /dev/stdin as an argument, or as a value that is attached to an option.
+var stdinArgumentPattern = regexp.MustCompile(`^(-\w|[\w-]+=)?` + devStdin + `$`)
+
+// unnamedProgram stands for a program whose name is not known before the command runs.
+const unnamedProgram = "a program"
 
 // inWords examines a simple command.
 func inWords(command []word, at place) string {
@@ -57,10 +69,10 @@ func inWords(command []word, at place) string {
 		return ""
 	}
 	dir, name := path.Split(command[0].text)
-	if dir != "" && !programDirs.has(dir) {
-		return ""
-	}
 	args := command[1:]
+	if dir != "" && !programDirs.has(dir) {
+		return inAnyProgram(name, args, commandAtEnd(args), at)
+	}
 
 	for _, r := range readers {
 		if r.names.has(name) && r.when.holds(at) && r.matches(args) {
@@ -68,19 +80,52 @@ func inWords(command []word, at place) string {
 		}
 	}
 	for _, w := range wrappers {
-		if w.names.has(name) {
-			return inWords(w.unwrap(args), at)
+		if !w.names.has(name) {
+			continue
+		}
+		if wrapped, ok := w.unwrap(args); ok {
+			return inWords(wrapped, at)
 		}
 	}
 
+	var text string
 	switch {
 	case shells.has(name):
-		return inText(commandOfShell(args), at)
-	case name == "su":
-		return inText(commandOfSu(args), at)
-	default:
+		text, _ = commandOfShell(args)
+	case suPrograms.has(name):
+		text = commandOfSu(args)
+	}
+	return inAnyProgram(name, args, cmp.Or(text, commandAtEnd(args)), at)
+}
+
+// inAnyProgram applies the rules that need no row of the table. text is the shell's command in the
+// program's arguments, or "".
+func inAnyProgram(name string, args []word, text string, at place) string {
+	if nonReaders.has(name) {
 		return ""
 	}
+	if program := inText(text, at); program != "" {
+		return program
+	}
+
+	if name == "cp" && len(args) > 0 {
+		args = args[:len(args)-1] // the destination is not read
+	}
+	namesStdin := func(w word) bool { return stdinArgumentPattern.MatchString(w.text) }
+	switch {
+	case !slices.ContainsFunc(args, namesStdin):
+		return ""
+	case name == "" || strings.Contains(name, unknownText):
+		return unnamedProgram
+	default:
+		return name
+	}
+}
+
+// isInTable reports whether name is that of a reader or a wrapper.
+func isInTable(name string) bool {
+	isReader := slices.ContainsFunc(readers, func(r reader) bool { return r.names.has(name) })
+	return isReader || slices.ContainsFunc(wrappers, func(w wrapper) bool { return w.names.has(name) })
 }
 
 func (c condition) holds(at place) bool {
@@ -141,30 +186,50 @@ func (o operand) accepts(w word) bool {
 	}
 }
 
-// unwrap returns the command that the wrapper runs with these arguments, or nil if that is unknown.
-func (w wrapper) unwrap(words []word) []word {
+// unwrap returns the command that the wrapper runs with these arguments, if that is known.
+func (w wrapper) unwrap(words []word) (command []word, ok bool) {
 	args, ok := w.options.parse(words)
-	if !ok || len(args.operands) < w.operands {
-		return nil
+	if !ok || (w.needs != "" && !args.hasAny(w.needs)) || len(args.operands) < w.operands {
+		return nil, false
 	}
 
-	command := args.operands[w.operands:]
+	command = args.operands[w.operands:]
+	if len(command) == 2 && w.shellFlags.has(command[0].text) {
+		return []word{{text: "sh"}, {text: "-c"}, command[1]}, true
+	}
 	for len(command) > 0 && assignmentPattern.MatchString(command[0].text) {
 		command = command[1:]
 	}
-	return command
+	return command, true
 }
 
-// commandOfShell returns the command in the arguments of "sh -c", or "".
-func commandOfShell(words []word) string {
+// commandOfShell returns the command in the arguments of "sh -c", or "". isLast reports whether no
+// argument follows that command.
+func commandOfShell(words []word) (command string, isLast bool) {
 	known := shellOptions
 	known.flags += " -c"
 
 	args, ok := known.parse(words)
 	if !ok || !args.hasAny("-c") || len(args.operands) == 0 {
-		return ""
+		return "", false
 	}
-	return args.operands[0].text
+	return args.operands[0].text, len(args.operands) == 1
+}
+
+// commandAtEnd returns the command of an "sh -c" with which the arguments of a program end, or "".
+func commandAtEnd(words []word) string {
+	const minWords = 3 // the shell, -c and the command
+
+	for i := len(words) - minWords; i >= 0; i-- {
+		if !isShell(words[i].text) {
+			continue
+		}
+		if command, isLast := commandOfShell(words[i+1:]); isLast {
+			return command
+		}
+		break
+	}
+	return ""
 }
 
 // commandOfSu returns the command in the arguments of "su -c", or "".

@@ -57,7 +57,7 @@ func isShell(program string) bool {
 // A place describes the surroundings of a part of the command.
 type place struct {
 	isWhole      bool // the part is all that the command runs
-	isRedirected bool // its output goes to a file or a pipe
+	isRedirected bool // its output goes to a file, a pipe or a variable
 }
 
 // inText examines a shell's command. It is called again for the command of each "sh -c". That
@@ -76,12 +76,12 @@ func inText(text string, at place) string {
 }
 
 // endOfCertainty returns the offset of the first "exec <", after which the input is another one, or of
-// the first definition of a function, after which a name may no longer mean a program.
+// the first function with the name of a program in the table, after which that name means the function.
 func endOfCertainty(file *syntax.File) uint {
 	end := uint(maxSize)
 	syntax.Walk(file, func(node syntax.Node) bool {
 		stmt, isStmt := node.(*syntax.Stmt)
-		if isStmt && (definesFunction(stmt) || replacesInput(stmt)) {
+		if isStmt && (redefinesProgram(stmt) || replacesInput(stmt)) {
 			end = min(end, stmt.Pos().Offset())
 		}
 		return true
@@ -89,9 +89,9 @@ func endOfCertainty(file *syntax.File) uint {
 	return end
 }
 
-func definesFunction(stmt *syntax.Stmt) bool {
-	_, isFunction := stmt.Cmd.(*syntax.FuncDecl)
-	return isFunction
+func redefinesProgram(stmt *syntax.Stmt) bool {
+	function, isFunction := stmt.Cmd.(*syntax.FuncDecl)
+	return isFunction && function.Name != nil && isInTable(function.Name.Value)
 }
 
 func replacesInput(stmt *syntax.Stmt) bool {
@@ -125,7 +125,17 @@ func (s search) inStatement(stmt *syntax.Stmt, at place) string {
 
 	switch cmd := stmt.Cmd.(type) {
 	case *syntax.CallExpr:
+		if program := s.inAssignments(cmd.Assigns); program != "" {
+			return program
+		}
 		return inWords(wordsOf(cmd.Args), at)
+	case *syntax.DeclClause: // such as export
+		return s.inAssignments(cmd.Args)
+	case *syntax.TimeClause:
+		if cmd.Stmt == nil {
+			return ""
+		}
+		return s.inStatement(cmd.Stmt, at)
 	case *syntax.Block:
 		return s.inList(cmd.Stmts, at)
 	case *syntax.Subshell:
@@ -147,6 +157,32 @@ func (s search) inStatement(stmt *syntax.Stmt, at place) string {
 	}
 }
 
+// inAssignments examines the substitutions whose output is assigned, as in KEY=$(cat).
+func (s search) inAssignments(assignments []*syntax.Assign) string {
+	var stmts []*syntax.Stmt
+	for _, assignment := range assignments {
+		if assignment.Value != nil {
+			stmts = append(stmts, substitutedIn(assignment.Value.Parts)...)
+		}
+	}
+	return s.inList(stmts, place{isRedirected: true})
+}
+
+// substitutedIn returns the statements of the command substitutions in a word. It omits those inside
+// another expansion, as in ${KEY:-$(cat)}, which may not run.
+func substitutedIn(parts []syntax.WordPart) []*syntax.Stmt {
+	var stmts []*syntax.Stmt
+	for _, part := range parts {
+		switch part := part.(type) {
+		case *syntax.CmdSubst:
+			stmts = append(stmts, part.Stmts...)
+		case *syntax.DblQuoted:
+			stmts = append(stmts, substitutedIn(part.Parts)...)
+		}
+	}
+	return stmts
+}
+
 // hasOwnInput reports whether a redirection replaces the statement's standard input.
 func hasOwnInput(stmt *syntax.Stmt) bool {
 	return slices.ContainsFunc(stmt.Redirs, func(r *syntax.Redirect) bool {
@@ -160,10 +196,17 @@ func hasOwnInput(stmt *syntax.Stmt) bool {
 func isRedirected(stmt *syntax.Stmt, inherited bool) bool {
 	for _, r := range slices.Backward(stmt.Redirs) {
 		if descriptorOf(r) == "1" {
-			return r.Op != syntax.DplOut // such as >&2
+			isDuplicate := r.Op == syntax.DplOut // such as >&2
+			return !isDuplicate && isStored(wordOf(r.Word).text)
 		}
 	}
 	return inherited
+}
+
+// isStored reports whether output to target ends up in a file. `cat >/dev/tcp/HOST/PORT` is a common way
+// to probe a port, and needs no input.
+func isStored(target string) bool {
+	return target != "/dev/null" && !strings.HasPrefix(target, "/dev/tcp/")
 }
 
 // descriptorOf returns the number of the file descriptor that r redirects.

@@ -73,13 +73,7 @@ func TestCommandsThatReadTheirInputAreRecognized(t *testing.T) {
 			"tar -xzf - -C /opt --no-same-owner",
 		},
 	}
-	for want, commands := range commands {
-		for _, command := range commands {
-			if got := InCommand(command, ""); got != want {
-				t.Errorf("InCommand(%q) = %q, want %q", command, got, want)
-			}
-		}
-	}
+	checkPrograms(t, commands)
 }
 
 func TestOtherCommandsAreNotRecognized(t *testing.T) {
@@ -99,7 +93,7 @@ func TestOtherCommandsAreNotRecognized(t *testing.T) {
 		},
 		"skipped": {
 			"while a; do tee f; done", "for a in b; do tee f; done", "case a in a) tee f;; esac",
-			"a=$(cat | b)", "echo `tee f`", "exec > >(tee log); date", "tee f &", "a && tee f &",
+			"a=${b:-$(cat)}", "echo `tee f`", "exec > >(tee log); date", "tee f &", "a && tee f &",
 			"{ tee f; } &",
 		},
 		"stopped": {
@@ -149,6 +143,119 @@ func TestOtherCommandsAreNotRecognized(t *testing.T) {
 	}
 }
 
+// checkPrograms checks what InCommand returns for each command. commands is indexed by that result.
+func checkPrograms(t *testing.T, commands map[string][]string) {
+	t.Helper()
+
+	for want, commands := range commands {
+		for _, command := range commands {
+			if got := InCommand(command, ""); got != want {
+				t.Errorf("InCommand(%q) = %q, want %q", command, got, want)
+			}
+		}
+	}
+}
+
+func TestWrappersHideNoReader(t *testing.T) {
+	checkPrograms(t, map[string][]string{
+		"cat": {
+			"flock l sh -c 'cat >f'", "flock l -c 'cat >f'", "flock -w 5 $L --command 'cat >f'",
+			"flock -xn l cat >f", "runuser -u www -- sh -c 'cat >f'", "runuser -l www -c 'cat >f'",
+			"runuser www -g web -s /bin/sh -c 'cat >f'", "time cat >f", "time -p { cat; } >f",
+		},
+		"tee": {
+			"flock --timeout=5 l tee f", "runuser -u www tee f", "nice tee f", "nice -n -5 tee f",
+			"nice -19 tee f", "ionice -c2 -n 7 tee f", "nohup tee f", "setsid -w tee f", "command tee f",
+			"command -p tee f", "/usr/bin/time -v -o log tee f", "sudo nice ionice -c3 flock l time tee f",
+		},
+		"psql":    {"runuser -u postgres -- psql db", "time psql"},
+		"runuser": {"runuser -l www"},
+		"": {
+			"flock 9", "flock l", "flock l -c date", "flock l -c 'tee f' <g", "flock l cat f >g",
+			"flock tee date", "runuser www tee f", "runuser -u www date", "runuser -u www", "nice",
+			"ionice -p 1", "nohup tee f &", "setsid date", "command -V tee f", "time", "time cat f >g",
+			"time tee f <g", "a | time tee f",
+		},
+	})
+}
+
+func TestShellAtTheEndOfAnyProgramIsExamined(t *testing.T) {
+	checkPrograms(t, map[string][]string{
+		"cat": {
+			"docker exec -i web sh -c 'cat >f'", "kubectl exec -i web -- /bin/bash -c 'cat >f'",
+			"chroot /srv bash -euo pipefail -c 'cat >f'", "/opt/bin/enter bash -lc 'cat >f'",
+			"$SUDO sh -c 'cat >f'", "sudo --unknown sh -c 'cat >f'", "bash enter.sh sh -c 'cat >f'",
+		},
+		"": {
+			"docker exec web sh -c 'cat f'", "docker exec -i web sh -c 'cat >f' <g", "a | b sh -c 'cat >f'",
+			"docker exec web sh -nc 'cat >f'", "docker exec web python3 -c patch", "grep -c 'tee f'",
+			"echo sh -c 'cat >f'", "docker exec web sh -c 'a | tee f'", "a sh -c", "a sh b -c 'tee f'",
+		},
+	})
+}
+
+func TestArgumentThatNamesTheInputCountsForAnyProgram(t *testing.T) {
+	checkPrograms(t, map[string][]string{
+		"psql":   {"psql -f /dev/stdin", "cd d && psql -e --file=/dev/stdin", "psql -e -f/dev/stdin"},
+		"import": {"./import /dev/stdin", `sudo /opt/app/import --from "/dev/stdin" | wc`},
+		"cp":     {"cp -L /dev/stdin f"},
+		"sh":     {`sh -c 'cat "$1" >f' sh /dev/stdin`},
+		"source": {"source /dev/stdin"},
+
+		"a program": {"$IMPORT /dev/stdin"},
+		"": {
+			"ls -l /dev/stdin", "sudo ls /dev/stdin", "timeout 5 /bin/ls /dev/stdin", "test -p /dev/stdin",
+			"[ -t /dev/stdin ]", "[[ -p /dev/stdin ]]", "stat /dev/stdin", "readlink -f /dev/stdin",
+			"echo /dev/stdin", "sh -c 'ls /dev/stdin'", "flock l -c 'ls /dev/stdin'",
+			"runuser -u www -- ls /dev/stdin", "a | psql -f /dev/stdin", "psql -f /dev/stdin <g",
+			"a /dev/stdin <<END\nb\nEND", "a /mnt/dev/stdin", "logger 'read from /dev/stdin'",
+		},
+	})
+}
+
+func TestAssignedSubstitutionIsExamined(t *testing.T) {
+	checkPrograms(t, map[string][]string{
+		"cat": {
+			"KEY=$(cat)", `KEY="$(cat)"; a`, "KEY=`cat`", `export KEY="$(cat)"`, "KEY=$(cat) a",
+			`A=1 KEY="Bearer $(cat | b)"`, "KEY=$(cat) >/dev/null", "A=$(B=$(cat); b)",
+		},
+		"jq": {"KEY=$(jq -r .key)"},
+		"": {
+			"KEY=$(cat f)", `KEY="$(a | cat)"`, "KEY='$(cat)'", "KEY=$(<f)", "KEY=$(cat <f)", "KEY=",
+			"export KEY", "a | { KEY=$(cat); }", "exec <f; KEY=$(cat)", "KEY=$(mysql)", "KEY=$()",
+		},
+	})
+}
+
+func TestOnlyAFunctionThatHidesAProgramEndsTheSearch(t *testing.T) {
+	checkPrograms(t, map[string][]string{
+		"cat": {`log() { echo "$@"; }; cat >f`, "function die { exit 1; }; cat >f || die"},
+		"": {
+			"cat() { :; }; cat >f", "sudo() { :; }; sudo tee f", "sh() { :; }; sh -c 'tee f'",
+			"save() { cat >f; }; a | save", "open() { exec <g; }; open; cat >f",
+		},
+	})
+}
+
+func TestOptionsOfPsqlAndZstdAreKnown(t *testing.T) {
+	checkPrograms(t, map[string][]string{
+		"psql": {"psql -v ON_ERROR_STOP=1 -qX1 db", "psql -A -t", "psql -f -", "cd d && psql -1f - db"},
+		"xz":   {"xz -T 4 >f"},
+		"zstd": {"zstd -T0 >f", "zstd -T >f"},
+		"":     {"psql -f g", "psql -qAt -c a", "psql -qX db && echo up", "zstd -c -T g >f"},
+	})
+}
+
+func TestOutputThatIsNotStoredNeedsNoInput(t *testing.T) {
+	checkPrograms(t, map[string][]string{
+		"": {
+			"cat >/dev/null", "cat &>/dev/null", "{ cat >/dev/null; } >f", "cat >/dev/tcp/db/5432",
+			`timeout 1 bash -c "cat >/dev/tcp/$HOST/$PORT" && echo open`,
+		},
+		"cat": {"cat >f 2>/dev/null", "{ cat >f; } >/dev/null", "cat >/dev/sdb", "cat >/dev/null.txt"},
+	})
+}
+
 func TestOnlyTheCommandOfAShellIsExamined(t *testing.T) {
 	for shell, want := range map[string]string{"/opt/bash": "tee", "/usr/bin/python3": "", "/bin/fish": ""} {
 		if got := InCommand("tee f", shell); got != want {
@@ -160,6 +267,7 @@ func TestOnlyTheCommandOfAShellIsExamined(t *testing.T) {
 func TestArgumentsAreLiteral(t *testing.T) {
 	programs := map[string]string{ // by the arguments, separated by commas
 		"tee,a b": "tee", "sudo,sh,-c,cat >f": "cat", "bash": "bash", "cat,>f": "", "echo,;,tee,f": "",
+		"flock,l,-c,cat >f": "cat", "psql,-f,/dev/stdin": "psql", "ls,/dev/stdin": "",
 	}
 	for args, want := range programs {
 		if got := InArgs(strings.Split(args, ",")); got != want {
@@ -208,6 +316,8 @@ func costlyCommands() map[string]string {
 		"conditions":       nest("a&&", ""),
 		"wrappers":         nest("env ", ""),
 		"wrappers with --": nest("env -- ", ""),
+		"shells as words":  "a " + nest("sh -o ", "")[6:],
+		"assignments":      nest("a=$(", ")"),
 		"statements":       nest("sh;", ""),
 		"flags":            "tar " + nest("x", "")[4:],
 		"nested shells":    shells,

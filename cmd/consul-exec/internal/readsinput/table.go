@@ -1,14 +1,24 @@
 package readsinput
 
-// To teach this package another program, add a row to readers or wrappers, and add cases to the tests.
-// A row matches only if it knows every argument. So leave out each option with which the program may do
-// without its input, such as --version, jq's -n, or dd's count, which may be 0.
+// This table is frozen, because each new row refuses commands that ran before: see "What was left out"
+// in docs/internals/design.md.
+//
+// A row matches only if it knows every argument. It therefore leaves out each option with which the
+// program may do without its input, such as --version, jq's -n, or dd's count, which may be 0.
 
 // programDirs are the directories in which a name means the usual program.
 const programDirs list = "/bin/ /usr/bin/ /usr/local/bin/"
 
 // shells are the programs whose language the parser understands.
 const shells list = "sh ash dash bash ksh ksh93 mksh zsh"
+
+// suPrograms run a shell as another user.
+const suPrograms list = "su runuser"
+
+// nonReaders are the programs that at most look at the names in their arguments. They neither read a
+// file, nor run a command with their own input.
+const nonReaders list = `: [ basename chgrp chmod chown df dirname du echo file fuser ln ls lsof namei
+	printf readlink realpath stat test true`
 
 var wrappers = []wrapper{
 	{names: "sudo", options: sudoOptions},
@@ -30,6 +40,42 @@ var wrappers = []wrapper{
 			endAtOperand: true,
 		},
 		operands: 1,
+	},
+	{
+		names: "flock",
+		options: options{
+			flags: `-e -x --exclusive -s --shared -n --nb --nonblock --nonblocking -o --close
+				-F --no-fork --verbose`,
+			valued:       "-w --wait --timeout -E --conflict-exit-code",
+			endAtOperand: true,
+		},
+		operands:   1,
+		shellFlags: "-c --command",
+	},
+	{
+		names: "runuser",
+		options: options{
+			flags:        "-m -p --preserve-environment",
+			valued:       "-u --user " + suValued,
+			endAtOperand: true,
+		},
+		needs: "-u --user", // without it, runuser is like su
+	},
+	{names: "nice", options: options{flags: digits, valued: "-n --adjustment", endAtOperand: true}},
+	{
+		names:   "ionice",
+		options: options{flags: "-t --ignore", valued: "-c --class -n --classdata", endAtOperand: true},
+	},
+	{names: "nohup", options: options{endAtOperand: true}},
+	{names: "setsid", options: options{flags: "-f --fork -w --wait", endAtOperand: true}},
+	{names: "command", options: options{flags: "-p", endAtOperand: true}},
+	{
+		names: "time",
+		options: options{
+			flags:        "-a --append -p --portability -q --quiet -v --verbose",
+			valued:       "-f --format -o --output",
+			endAtOperand: true,
+		},
 	},
 }
 
@@ -110,6 +156,7 @@ var readers = []reader{
 		},
 		operands: []operand{stdinPath, anyWord},
 	},
+	{names: "psql", options: psqlOptions, needs: "-f --file", operands: psqlOperands},
 
 	// These filters count if their output goes to a file or a pipe.
 	{names: "cat", when: ifRedirected, options: catOptions, operands: []operand{dashes}},
@@ -121,7 +168,8 @@ var readers = []reader{
 		operands: []operand{dashes},
 	},
 	{names: "gzip gunzip zcat", when: ifRedirected, options: gzipOptions, operands: []operand{dashes}},
-	{names: "xz zstd", when: ifRedirected, options: xzOptions, operands: []operand{dashes}},
+	{names: "xz", when: ifRedirected, options: xzOptions, operands: []operand{dashes}},
+	{names: "zstd", when: ifRedirected, options: zstdOptions, operands: []operand{dashes}},
 	{names: "sort", when: ifRedirected, options: sortOptions, operands: []operand{dashes}},
 	{names: "envsubst", when: ifRedirected, operands: []operand{optionalWord}},
 	{
@@ -158,19 +206,11 @@ var readers = []reader{
 	// These programs count only as the whole command.
 	{names: shells, when: ifWhole, options: shellOptions},
 	{names: "sudo", when: ifWhole, options: sudoOptions, needs: "-i --login -s --shell"},
-	{names: "su", when: ifWhole, options: suOptions, operands: []operand{optionalWord}},
+	{names: suPrograms, when: ifWhole, options: suOptions, operands: []operand{optionalWord}},
 	{names: "python python3", when: ifWhole, options: pythonOptions},
 	{names: "perl ruby", when: ifWhole, options: options{flags: "-w"}}, // "perl -MJSON" tests for a module
 	{names: "node", when: ifWhole},
-	{
-		names: "psql",
-		when:  ifWhole,
-		options: options{
-			flags:  "-w --no-password -W --password",
-			valued: "-d --dbname -h --host -p --port -U --username",
-		},
-		operands: []operand{optionalWord, optionalWord}, // the database and the user
-	},
+	{names: "psql", when: ifWhole, options: psqlOptions, operands: psqlOperands},
 	{
 		names: "mysql mariadb",
 		when:  ifWhole,
@@ -192,7 +232,11 @@ var readers = []reader{
 }
 
 const (
-	levels = " -0 -1 -2 -3 -4 -5 -6 -7 -8 -9 --fast --best" // of compression
+	digits = " -0 -1 -2 -3 -4 -5 -6 -7 -8 -9"
+	levels = digits + " --fast --best" // of compression
+
+	suValued = "-g --group -G --supp-group"
+	xzFlags  = "-c --stdout -d --decompress -e -f --force -q --quiet -v -z --compress --ultra" + levels
 
 	sedFlags   = "-E -r --regexp-extended -n --quiet --silent -u --unbuffered -z --null-data"
 	sedScripts = "-e --expression -f --file"
@@ -205,7 +249,7 @@ var (
 		attached:     "--preserve-env",
 		endAtOperand: true,
 	}
-	suOptions    = options{flags: "- -l --login -m -p --preserve-environment"}
+	suOptions    = options{flags: "- -l --login -m -p --preserve-environment", valued: suValued}
 	shellOptions = options{
 		flags:        "-s -a -e -E -f -i -l --login -u -v -x --noprofile --norc --posix",
 		valued:       "-o",
@@ -222,13 +266,18 @@ var (
 	gzipOptions = options{
 		flags: "-c --stdout -d --decompress -f --force -n --no-name -q --quiet -v --rsyncable" + levels,
 	}
-	xzOptions = options{
-		flags:    "-c --stdout -d --decompress -e -f --force -q --quiet -v -z --compress --ultra" + levels,
-		valued:   "-T --threads",
-		attached: "--long",
-	}
+	xzOptions   = options{flags: xzFlags, valued: "-T --threads", attached: "--long"}
+	zstdOptions = options{flags: xzFlags, valued: "--threads", attached: "-T --long"}
 	sortOptions = options{
 		flags:  "-b -d -f -g -h -M -n --numeric-sort -r --reverse -R -s -u --unique -V -z",
 		valued: "-k --key -t --field-separator -S -T",
 	}
+
+	psqlOptions = options{
+		flags: `-w --no-password -W --password -q --quiet -X --no-psqlrc -1 --single-transaction
+			-A --no-align -t --tuples-only`,
+		valued:  "-d --dbname -h --host -p --port -U --username -v --set --variable",
+		sources: "-f --file",
+	}
+	psqlOperands = []operand{optionalWord, optionalWord} // the database and the user
 )
