@@ -180,6 +180,9 @@ func (p *parser) assign(text string) (length int, err error) {
 	if cause := findDoubt(lines, value, comment); cause != "" {
 		return 0, valueError(value, cause)
 	}
+	if err := checkShellSyntax(lines, value); err != nil {
+		return 0, err
+	}
 	return len(lines), p.expand(name, value)
 }
 
@@ -252,6 +255,35 @@ func findDoubt(lines, value, comment string) string {
 		return "may include a second variable"
 	}
 	return ""
+}
+
+// These patterns match an unquoted value of which a shell would not take all characters literally.
+var (
+	// laterExportPattern matches the value in "A=b; export A".
+	laterExportPattern = regexp.MustCompile(`;` + blank + `*export(?:` + blank + `+[A-Za-z_]\w*)+;?$`)
+
+	// shellSyntaxPattern applies only after "export", because a line without that word may be meant
+	// for Compose, as in A=Server=db;Port=1;
+	shellSyntaxPattern = regexp.MustCompile(`[;\\'"]|(?:^|:)~`)
+)
+
+// checkShellSyntax returns an error if the syntax of a shell would become part of value. lines contains
+// the whole assignment. Unlike valueError, it does not advise quoting the value as it stands, which would
+// keep that syntax.
+func checkShellSyntax(lines, value string) error {
+	switch {
+	case strings.HasPrefix(value, `"`):
+		return nil
+	case laterExportPattern.MatchString(value):
+		return errors.New(`the value ends in "; export NAME", which only a shell would run: ` +
+			"remove that part or, if it belongs to the value, put the value in single quotes")
+	case exportPattern.MatchString(lines) && shellSyntaxPattern.MatchString(value):
+		return errors.New(`the value follows "export", and has a semicolon, backslash, quote or ~ that ` +
+			"a shell would interpret: write the text that the nodes should get in single quotes, or in " +
+			"double quotes if it has a single quote or refers to a variable")
+	default:
+		return nil
+	}
 }
 
 // expand carries out an assignment whose value may contain escapes and references.

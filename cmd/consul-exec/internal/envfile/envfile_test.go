@@ -114,6 +114,51 @@ func TestAmbiguousFormsAreRefusedWithTheirLine(t *testing.T) {
 	}
 }
 
+func TestSyntaxOfAShellDoesNotBecomePartOfAValue(t *testing.T) {
+	const laterExport, afterExport = `ends in "; export NAME"`, `follows "export"`
+
+	causes := map[string]string{
+		"A=/srv/secret; export A":         laterExport,
+		"A=secret;export\tA # note":       laterExport,
+		"A=secret ; export A B;":          laterExport,
+		"A=; export A":                    laterExport,
+		"export A=secret;":                afterExport,
+		"export A=secret; # note":         afterExport,
+		`export A=sec\!ret`:               afterExport,
+		`export A=$B"/secret"`:            afterExport,
+		"export A=se'cr'et":               afterExport,
+		"export A=~/secret":               afterExport,
+		"  export\tA = /bin:~/secret/bin": afterExport,
+	}
+	for text, cause := range causes {
+		err := Parse("B=1\n"+text+"\n", make(map[string]string))
+		fixture.CheckMatches(t, text, fmt.Sprint(err), "line 2: …"+cause+"…single quotes…")
+		fixture.CheckOmits(t, text, fmt.Sprint(err), "secret")
+	}
+
+	values := map[string]string{ // of A, by the file
+		"A=Server=db;Port=1;":          "Server=db;Port=1;",
+		"A=~/bin":                      "~/bin",
+		`A=pa\!ss`:                     `pa\!ss`,
+		"A=a; exported b":              "a; exported b",
+		"A=please export A":            "please export A",
+		"A='x; export A'":              "x; export A",
+		`A="x; export A"`:              "x; export A",
+		"A=x # ; export A":             "x",
+		"export A=https://a/b?c=1&d=2": "https://a/b?c=1&d=2",
+		"export A=1.0~rc1":             "1.0~rc1",
+		"export A=$B/bin # it's ~; ok": "1/bin",
+		`export A="$B/bin;~'"`:         "1/bin;~'",
+		`export A='~/pa\!ss;'`:         `~/pa\!ss;`,
+	}
+	for text, want := range values {
+		got := map[string]string{"B": "1"}
+		if err := Parse(text, got); err != nil || got["A"] != want {
+			t.Errorf("%s gives %q, %v; want %q", text, got["A"], err, want)
+		}
+	}
+}
+
 func unsetenv(t *testing.T, name string) {
 	t.Setenv(name, "") // restores the variable after the test
 	os.Unsetenv(name)
