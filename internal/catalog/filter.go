@@ -75,7 +75,7 @@ func (s *selector) filterByExpression(ctx context.Context, names []string) ([]st
 			return true
 		}
 
-		matches, doubt := answers.judge(name, s.want.standingOf)
+		matches, doubt := answers.judge(name, s.want)
 		if doubt != nil {
 			s.doubts[name] = *doubt
 		}
@@ -88,6 +88,11 @@ func (s Selection) standingOf(name string) Standing {
 		return Unrelated
 	}
 	return s.Standing(name)
+}
+
+// isByNameOrService reports whether the selection is limited to named nodes, or to those of a service.
+func (s Selection) isByNameOrService() bool {
+	return s.Names != nil || s.ServiceName != ""
 }
 
 // evaluate asks Consul for the nodes that match each form of an expression.
@@ -141,7 +146,7 @@ func (a filterAnswers) missingKeys(node entry) []filter.Key {
 }
 
 // judge reports whether the named agent matches, or why there is no answer.
-func (a filterAnswers) judge(name string, standingOf func(string) Standing) (matches bool, doubt *Doubt) {
+func (a filterAnswers) judge(name string, want Selection) (matches bool, doubt *Doubt) {
 	isUnsynced := a.isUnsynced(name)
 	node, isPossible := a.possible[checks.KeyOf(name)]
 	if !isUnsynced && isPossible && a.certain.Has(name) {
@@ -149,12 +154,15 @@ func (a filterAnswers) judge(name string, standingOf func(string) Standing) (mat
 	}
 
 	if a.asWritten.Has(name) {
-		standing := standingOf(name)
+		standing := want.standingOf(name)
 		if standing == SelectedAlike || (standing == Selected && isPossible) {
 			return true, nil
 		}
 	}
-	if isUnsynced && (a.asWritten.Has(name) || standingOf(name) >= Awaited) {
+
+	// Any unsynced agent might match. But unless something else points to the node, it is left out, or
+	// one joining agent would fail every call with a filter.
+	if isUnsynced && (a.asWritten.Has(name) || want.isByNameOrService() || want.standingOf(name) >= Awaited) {
 		return false, &Doubt{}
 	}
 

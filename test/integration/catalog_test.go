@@ -84,6 +84,16 @@ func TestNodeWhoseMetadataTheCatalogLacksIsDown(t *testing.T) {
 
 	checkStates(t, result, "server-1: exit 0")
 	checkErrorText(t, result.Err(), "")
+
+	// Consul does not select the node with this filter, so the node counts only if it is named.
+	released := consulexec.WithFilter(`Meta.hold == "false"`)
+	result, _ = runRecorded(t, client, "true", released, consulexec.WithNodes("client-1", "server-1"))
+
+	checkStates(t, result, "client-1: down, server-1: exit 0")
+
+	result, _ = runRecorded(t, client, "true", released)
+
+	checkStates(t, result, "server-1: exit 0")
 }
 
 // respellEntry replaces a node's entry with one that has this spelling of its name, and no metadata. The

@@ -186,6 +186,63 @@ func TestAgentThatHasNotSyncedIsDownIfConsulWouldSelectIt(t *testing.T) {
 	})
 }
 
+func TestAgentThatHasNotSyncedIsDownIfItsNameOrServiceSelectsIt(t *testing.T) {
+	inZone := consulexec.WithFilter("Meta.env == dev")
+	reported := func(name string, opts ...consulexec.Option) scenario {
+		nodes := withAgents(uniformFleet(3, succeeds), exectest.WithService("web", "blue"), 1)
+		return scenario{
+			name:       name,
+			nodes:      withAgents(nodes, exectest.WithService("web", "green"), 2),
+			before:     withEnvs("dev", unsynced, unsynced),
+			options:    append(options{onFleet, inZone}, opts...),
+			wantStates: "n01: exit 0, n02: down",
+			wantErr:    "n02 (" + notSynced,
+		}
+	}
+	leftOut := func(name string, opts ...consulexec.Option) scenario {
+		s := reported(name, opts...)
+		s.wantStates = "n01: exit 0"
+		s.wantErr = ""
+		return s
+	}
+	web := consulexec.WithService("web")
+	bothNodes := consulexec.WithNodes("n01", "n02")
+
+	runScenarios(t, []scenario{
+		reported("by name", bothNodes),
+		reported("by service", web),
+		reported("by both", bothNodes, web),
+		reported("in a deploy", web, withID, inOneGroup),
+
+		leftOut("only a pattern selects it"),
+		leftOut("only an instance's ID selects it", consulexec.WithServiceIDRegexp("web")),
+		leftOut("it is not named", web, consulexec.WithNodes("n01")),
+		leftOut("it lacks the tag", web, consulexec.WithTagRegexp("blue")),
+		leftOut("it is excluded", web, consulexec.WithoutNodes("n02")),
+		leftOut("WithoutDown", web, consulexec.WithoutDown()),
+	})
+}
+
+func TestRepeatedDeployOfAZoneSettlesAnAgentOnceItHasSynced(t *testing.T) {
+	begin := sequenceCall{
+		before:        withEnvs("dev", unsynced),
+		wantStarted:   "n01",
+		wantStates:    "n01: exit 0, n02: down",
+		wantErr:       "n02 (" + notSynced,
+		wantRetryable: true,
+	}
+	inZone := sequenceCall{before: withEnvs("dev", "dev"), wantStarted: "n01 n02"}
+	elsewhere := sequenceCall{
+		before: withEnvs("dev", "prod"), wantStarted: "n01", wantStates: "n01: exit 0", wantReplayed: true,
+	}
+	zone := options{consulexec.WithService("web"), consulexec.WithFilter("Meta.env == dev")}
+
+	runSequences(t, []sequence{
+		{name: "it is in the zone", nodes: webFleet(2), options: zone, calls: []sequenceCall{begin, inZone}},
+		{name: "it is elsewhere", nodes: webFleet(2), options: zone, calls: []sequenceCall{begin, elsewhere}},
+	})
+}
+
 func TestPlanListsAnAgentThatHasNotSyncedWithTheLastingCauses(t *testing.T) {
 	t.Parallel()
 	withCluster(t, uniformFleet(2, succeeds), func(t *testing.T, c *cluster) {
