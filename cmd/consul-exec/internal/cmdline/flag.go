@@ -1,6 +1,7 @@
 package cmdline
 
 import (
+	"cmp"
 	"errors"
 	"flag"
 	"fmt"
@@ -74,6 +75,12 @@ type Flag struct {
 	// isSecret is true if error messages must not include the value. The setter of such a flag must
 	// not return an error, because package flag would add the value to the message.
 	isSecret bool
+
+	// isOutput is true if the value is the path of a file or directory that the program creates.
+	isOutput bool
+
+	// isRemotePath is true if the value may be an absolute path on the nodes.
+	isRemotePath bool
 
 	// option is the name of the library's corresponding option, so that the library's errors can
 	// name the flag instead. It can be left empty if the flag's name follows from the option's, as
@@ -170,6 +177,10 @@ func (p *parser) apply(f Flag, value string) error {
 	}
 	if value == "" && f.NeedsValue() {
 		return errors.New("is empty: is a variable unset?")
+	}
+	if f.hasSecretForPath(value) {
+		p.flagWithSecret = cmp.Or(p.flagWithSecret, f.Name)
+		return nil // package flag would add the value to an error
 	}
 	if (f.IsPath() || f.Value == "ADDRESS") && len(value) > maxPathLength {
 		return fmt.Errorf("is too long: want at most %d bytes", maxPathLength)

@@ -1,12 +1,46 @@
 package cmdline
 
 import (
+	"errors"
 	"fmt"
 	"os"
 	"os/user"
 	"path/filepath"
 	"strings"
+
+	"github.com/consulexec/consulexec/cmd/consul-exec/internal/secret"
 )
+
+// hasSecretForPath reports whether the flag wants a path, but value cannot serve as one, and may be a
+// secret that no error must quote.
+func (f Flag) hasSecretForPath(value string) bool {
+	switch {
+	case f.isRemotePath:
+		return secret.IsLikely(value) && !strings.HasPrefix(value, "/")
+	case f.isOutput:
+		return secret.IsContent(value) && !exists(value) // a new directory may well be named by a UUID
+	default:
+		return f.IsPath() && secret.IsLikely(value) && !exists(value)
+	}
+}
+
+func exists(path string) bool {
+	path, err := expandHome(path)
+	if err != nil {
+		return false
+	}
+	_, err = os.Lstat(path)
+	return err == nil
+}
+
+// secretForPathError returns the error for the named flag if hasSecretForPath is true.
+func secretForPathError(name string) error {
+	problem := fmt.Sprintf("-%s wants a path, but its value looks like a secret", name)
+	if f := FlagNamed(name); f.isRemotePath || f.isOutput {
+		return errors.New(problem)
+	}
+	return errors.New(problem + ", and names no file: save the secret in a file, and give its path")
+}
 
 // expandHome replaces ~ or ~user at the start of a local path with the home directory. Shells do
 // this at the start of a word, but not after the "=" of a flag.
