@@ -121,6 +121,7 @@ func TestOrdinaryCallersRunEveryCommand(t *testing.T) {
 		{name: "wrappers", script: inLoop(`timeout 600 flock . env consul-exec x`), runs: 3, warnings: 2},
 		{name: "dry run", script: inLoop(`consul-exec -dry-run x`), warnings: 2},
 		{name: "remote pipeline", script: inLoop(`consul-exec 'date | tee f'`), runs: 3, warnings: 2},
+		{name: "port probe", script: inLoop(`consul-exec 'cat >/dev/tcp/db/5432'`), runs: 3, warnings: 2},
 		{name: "tee as text", script: inLoop(`consul-exec 'pgrep -f "tee app.log"'`), runs: 3, warnings: 2},
 		{
 			name:  "git hook",
@@ -205,6 +206,8 @@ func TestCommandThatReadsItsInputNeverRunsWithoutIt(t *testing.T) {
 		"input for a flag":       `consul-exec -nodes-file=- 'cat >app.conf' <hosts`,
 		"other shell":            `consul-exec -shell=/bin/bash 'cat >app.conf'`,
 		"dry run":                `consul-exec -dry-run 'cat >app.conf'`,
+		"function and flock":     function + `echo new | f "flock lock sh -c 'cat >app.conf'"`,
+		"here-document for psql": "consul-exec 'psql -f /dev/stdin' <<END || exit\nselect 1;\nEND",
 	}
 	for name, script := range scripts {
 		forEachShell(t, name, func(t *testing.T, shell string) {
