@@ -59,10 +59,8 @@ func (a *App) checkIgnoredInput() error {
 
 // isInputForCommand reports whether standard input is meant for the command, rather than for the caller.
 //
-// The rule misses input that reaches the program through a function or a wrapper, but leave it as it is.
-// Each of these changes either lost input or refused correct scripts: a special case for process
-// substitution, another for a pipe of our own user, only a warning for an unknown origin, and accepting
-// /dev/null as the input of -stdin-file=-.
+// The rule misses input that reaches the program through a function or a wrapper, but leave it as it is:
+// see "What was left out" in docs/internals/design.md.
 func (a *App) isInputForCommand() bool {
 	origin := stdin.OriginOf(a.Stdin)
 	return origin == stdin.Own || (origin == stdin.Unknown && a.hasTerminal())
