@@ -22,30 +22,35 @@ import (
 // "nomad" is a task of Nomad, and "-" stands for no service.
 func (f *fleet) provide(layout string) {
 	for i, word := range strings.Fields(layout) {
-		var instances []exectest.NodeOption
-		statuses := make(map[string]string)
-		for j, instance := range strings.Split(word, ",") {
-			name := strings.TrimRight(instance, "!?")
-			id := fmt.Sprint(name, "-", j)
-			if name == "nomad" {
-				id = "_nomad-task-1"
-			}
-			if name != "-" {
-				instances = append(instances, exectest.WithServiceInstance(id, name))
-			}
+		f.provideOn(f.names[i], word)
+	}
+}
 
-			switch instance[len(name):] {
-			case "!":
-				statuses[id] = api.HealthCritical
-			case "?":
-				statuses[id] = api.HealthWarning
-			}
+// provideOn is provide for one node.
+func (f *fleet) provideOn(node, word string) {
+	var instances []exectest.NodeOption
+	statuses := make(map[string]string)
+	for j, instance := range strings.Split(word, ",") {
+		name := strings.TrimRight(instance, "!?")
+		id := fmt.Sprint(name, "-", j)
+		if name == "nomad" {
+			id = "_nomad-task-1"
+		}
+		if name != "-" {
+			instances = append(instances, exectest.WithServiceInstance(id, name))
 		}
 
-		f.SetServices(f.names[i], instances...)
-		for id, status := range statuses {
-			f.SetHealth(f.names[i], id, status)
+		switch instance[len(name):] {
+		case "!":
+			statuses[id] = api.HealthCritical
+		case "?":
+			statuses[id] = api.HealthWarning
 		}
+	}
+
+	f.SetServices(node, instances...)
+	for id, status := range statuses {
+		f.SetHealth(node, id, status)
 	}
 }
 
@@ -166,7 +171,6 @@ func TestQuotasAllowForANodeThatAnEarlierGateDrained(t *testing.T) {
 func TestQuarterIsOfTheNodesThatServeNow(t *testing.T) {
 	t.Parallel()
 	const layout = "- - db db db db db - -"
-	inPairs := consulexec.WithBatches("2")
 
 	// With five nodes, db could spare two.
 	for name, lose := range map[string]change{

@@ -25,7 +25,7 @@ func TestRollingRebootCanHaveAFloor(t *testing.T) {
 	t.Parallel()
 	srv := startIdempotentRunCluster(t, "web", restarts) // no command really runs
 	byService := strings.NewReplacer(
-		"-node='^app-'", "-service-name=web -deploy-group=web-reboot",
+		"-deploy-group=reboot -node='^app-'", "-service-name=web -deploy-group=web-reboot",
 		"-min-healthy-time=2m", "-min-healthy-time=1ms")
 
 	runWithDeployScript(t, srv, byService.Replace(rolloutBlock(t, "-id=reboot-12")), 0)

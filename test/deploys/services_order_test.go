@@ -1,0 +1,86 @@
+package deploys
+
+import (
+	"fmt"
+	"slices"
+	"strings"
+	"testing"
+
+	"github.com/consulexec/consulexec"
+)
+
+// This file tests that a rollout that watches all services keeps the order of WithNodes.
+
+func named(names string) consulexec.Option { return consulexec.WithNodes(strings.Fields(names)...) }
+
+func TestFirstNodeThatDoesNotFitEndsTheBatch(t *testing.T) {
+	t.Parallel()
+	tests := map[string]struct{ layout, names, sizes, want string }{
+		"a quota":  {layout: "a a - db", names: "n1 n2 n3 n4", sizes: "2", want: "n1 | n2 n3 | n4"},
+		"reversed": {layout: "db - a a", names: "n4 n3 n2 n1", sizes: "2", want: "n4 | n3 n2 | n1"},
+		"a canary": {layout: "a b b c", names: "n1 n2 n3 n4", sizes: "1,100%", want: "n1 | n2 | n3 n4"},
+	}
+	for name, test := range tests {
+		runOnLayout(t, name, test.layout, func(_ *testing.T, f *fleet) {
+			f.checkPatchBatches(test.want, named(test.names), consulexec.WithBatches(strings.Split(test.sizes, ",")...))
+		})
+	}
+}
+
+func TestOnlyNodesWithoutTheServiceOvertakeAHeldNode(t *testing.T) {
+	t.Parallel()
+	const layout = "- db - db! -"
+	inOrder := options{named("n1 n2 n3 n4 n5"), inPairs}
+
+	runOnLayout(t, "the command repairs it", layout, func(_ *testing.T, f *fleet) {
+		f.on("v1", repairsDB.script(), "n4")
+
+		f.patch("patch", inOrder...).mustSucceed().checkBatches("n1 | n4 | n2 n3 | n5")
+	})
+	runOnLayout(t, "it stays out", layout, func(_ *testing.T, f *fleet) {
+		f.checkPatchIsHeld("n1 | n4", `take just the held nodes with WithNodes("n2")`, inOrder...)
+	})
+}
+
+func TestLongSortedListIsNoOrder(t *testing.T) {
+	t.Parallel()
+	const notKept = "the order of WithNodes is not kept"
+	var numerically []string
+	for i := range 21 {
+		numerically = append(numerically, fmt.Sprint("n", i+1))
+	}
+
+	tests := map[string]struct {
+		names    []string
+		layout   string // of the first two names
+		isKept   bool
+		warnings []string
+	}{
+		"numerically":      {names: numerically, layout: "db", warnings: []string{notKept}},
+		"bytewise":         {names: slices.Sorted(slices.Values(numerically)), layout: "db", warnings: []string{notKept}},
+		"twenty names":     {names: numerically[:20], layout: "db", isKept: true},
+		"not quite sorted": {names: slices.Concat(numerically[1:], numerically[:1]), layout: "db", isKept: true},
+		"nothing is moved": {names: numerically, layout: service, isKept: true},
+	}
+	for name, test := range tests {
+		runOnFleet(t, name, len(numerically), func(t *testing.T, f *fleet) {
+			for _, node := range test.names[:2] {
+				f.provideOn(node, test.layout)
+			}
+			opts := options{consulexec.WithNodes(test.names...), consulexec.WithBatches("5")}
+			planned := f.planPatch(opts...).Warnings
+
+			patch := f.patch("patch", opts...).mustSucceed()
+
+			patch.checkWarnings(test.warnings...)
+			if !slices.Equal(planned, patch.warnings) {
+				t.Errorf("the plan has the warnings %q, want those of the run, %q", planned, patch.warnings)
+			}
+			started := strings.Fields(strings.Join(patch.batches, " "))
+			if isKept := slices.Equal(started, test.names); isKept != test.isKept {
+				t.Errorf("got the batches %q for the names %q, want the order kept: %v",
+					patch.batches, test.names, test.isKept)
+			}
+		})
+	}
+}
