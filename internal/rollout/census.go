@@ -131,11 +131,12 @@ func (r *resident) update(answer checks.Snapshot) {
 // listingsOf returns the listings of a node according to one answer.
 func listingsOf(health checks.Health, services checks.Services, isServer bool) []listing {
 	var ofAgent, ofNode Outage
-	if WhyUnreachable(health) != "" {
+	switch {
+	case WhyUnreachable(health) != "":
 		ofAgent = Down
-	}
-	if health.Level.IsOutOfService() {
-		ofNode = cmp.Or(ofAgent, Critical)
+		ofNode = Down
+	case health.Level.IsOutOfService():
+		ofNode = Critical
 	}
 
 	listings := make([]listing, 0, len(services.All))

@@ -61,6 +61,15 @@ func (f *serviceFloor) witnesses(n int) []string {
 	return f.serving[:min(n+f.size(), len(f.serving))]
 }
 
+// reserves returns the nodes on which the service is out, if a batch with n of the serving nodes may come to
+// depend on them. With flapping checks, as many nodes may recover as fail before the next answer.
+func (f *serviceFloor) reserves(n int) []string {
+	if f.size() == 0 || len(f.serving)-len(f.out) >= n+f.size() {
+		return nil
+	}
+	return slices.Collect(maps.Keys(f.out))
+}
+
 // setFloors gives the services their floors, once all nodes are counted.
 func (t *tally) setFloors(sizes []Size) {
 	asksForAll := slices.Contains(sizes, Size{N: 100, Percent: true})

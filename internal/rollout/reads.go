@@ -49,12 +49,12 @@ func (r *Rollout) ServicesForBatch() []string {
 	// The batch is admitted, so only a floor can still withdraw it.
 	if r.dueNames() != nil {
 		due := r.newPlanner(r.mayGetOffer).queue.remaining()
-		return sortedSet(inDoubt, candidateNames(due), floorWitnessesOf(due))
+		return sortedSet(inDoubt, candidateNames(due), floorWitnessesOf(due), reservesOf(due))
 	}
 
 	p := r.newPlanner((*member).awaitsBatch)
 	if batch := p.next().batch; batch != nil {
-		return sortedSet(inDoubt, servicesNeededFor(batch))
+		return sortedSet(inDoubt, servicesNeededFor(batch), reservesOf(batch))
 	}
 
 	// Any of these nodes may end a wait for the floor.
@@ -70,7 +70,7 @@ func servicesNeededFor(batch []candidate) []string {
 // quotaWitnessesOf returns the nodes that show that a batch is within its quotas.
 func quotaWitnessesOf(batch []candidate) []string {
 	var names []string
-	for quota, n := range countShares(batch, func(sh *share) []*serviceQuota { return sh.quotas }) {
+	for quota, n := range countShares(batch, quotasOf) {
 		names = append(names, quota.witnesses(n)...)
 	}
 	return names
@@ -79,11 +79,23 @@ func quotaWitnessesOf(batch []candidate) []string {
 // floorWitnessesOf returns the nodes that show that a batch leaves each service its floor.
 func floorWitnessesOf(batch []candidate) []string {
 	var names []string
-	for s, n := range countShares(batch, func(sh *share) []*serviceTally { return sh.costs }) {
+	for s, n := range countShares(batch, costsOf) {
 		names = append(names, s.floor.witnesses(n)...)
 	}
 	return names
 }
+
+// reservesOf returns the nodes whose recovery could keep a floor from withdrawing a batch.
+func reservesOf(batch []candidate) []string {
+	var names []string
+	for s, n := range countShares(batch, costsOf) {
+		names = append(names, s.floor.reserves(n)...)
+	}
+	return names
+}
+
+func quotasOf(sh *share) []*serviceQuota { return sh.quotas }
+func costsOf(sh *share) []*serviceTally  { return sh.costs }
 
 // countShares returns how many of the candidates have each of the parts of a share.
 func countShares[T comparable](batch []candidate, partsOf func(*share) []T) map[T]int {
