@@ -28,7 +28,7 @@ func (l Level) IsOutOfService() bool { return l < Serving }
 type Health struct {
 	Level   Level
 	Passing int     // how many instances have only passing checks
-	Checks  []Check // of the node, and of the instances that count
+	Checks  []Check // of the node, and of the instances that count; must not be modified
 }
 
 // HasAgent reports whether the catalog lists the node's agent, that is, its serfHealth check. The
@@ -280,7 +280,7 @@ func (s Snapshot) Len() int { return len(s.byKey) }
 // if ids is nil. A node or instance that the ACL token hides is treated as missing.
 func (s Snapshot) Of(name string, ids *regexp.Regexp) Health {
 	e := s.byKey[KeyOf(name)]
-	health := Health{Checks: slices.Clone(e.checks)}
+	health := Health{Checks: slices.Clip(e.checks)} // so that appending copies them
 	if !health.HasAgent() {
 		return Health{}
 	}

@@ -148,6 +148,20 @@ func TestQuotasLeaveAloneAUniformFleetAndABatchOfAllNodes(t *testing.T) {
 	}
 }
 
+// BenchmarkForecastOfADamagedFleet is like BenchmarkForecast, with one member of each tenth group down.
+func BenchmarkForecastOfADamagedFleet(b *testing.B) {
+	f := newMixedFleet(20_000, 3, func() int { return 3 })
+	for i := 0; i < len(f.names); i += 30 {
+		f.answer.SetNode(f.names[i], []checks.Check{{CheckID: "serfHealth", Status: "critical"}})
+	}
+
+	for b.Loop() {
+		if batches := f.plan([]Size{{N: 1}}, true); batches != nil {
+			b.Fatalf("got %d batches, want a halt", len(batches))
+		}
+	}
+}
+
 // BenchmarkForecast plans 20,000 nodes with four services each.
 func BenchmarkForecast(b *testing.B) {
 	const numNodes = 20_000
