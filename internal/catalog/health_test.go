@@ -157,3 +157,35 @@ func TestReadServicesFindsNodesWhateverTheirNames(t *testing.T) {
 		})
 	}
 }
+
+func TestServersAreThoseOfTheRunsDatacenterIfNoListShowsThem(t *testing.T) {
+	// The other datacenter's server has the name of a client in this one.
+	other := exectest.Datacenter("dc0", exectest.Node("a", exectest.ConsulServer()), exectest.Node("server"))
+	tests := map[string]struct {
+		datacenter, blocked string
+		want                []string
+	}{
+		"the agent's own":     {want: []string{"server"}},
+		"a named one":         {datacenter: "dc0", want: []string{"a"}},
+		"without coordinates": {blocked: "/v1/coordinate/"},
+	}
+	for name, test := range tests {
+		t.Run(name, func(t *testing.T) {
+			synctest.Test(t, func(t *testing.T) {
+				srv, client := newCluster(t, 0, other)
+				client.Datacenter = test.datacenter
+				interceptLists(srv, "/v1/internal/", exectest.Deny)
+				if test.blocked != "" {
+					interceptLists(srv, test.blocked, exectest.Deny)
+				}
+
+				health, err := FindHealth(t.Context(), client, time.Second, HealthScope{AllCritical: true})
+
+				servers := slices.DeleteFunc(health.Names(), func(node string) bool { return !health.IsServer(node) })
+				if err != nil || !slices.Equal(servers, test.want) {
+					t.Errorf("got the servers %q and the error %v, want %q", servers, err, test.want)
+				}
+			})
+		})
+	}
+}

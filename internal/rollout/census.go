@@ -110,10 +110,10 @@ func (r *resident) update(answer checks.Snapshot) {
 	if isCovered {
 		r.services = services
 		r.wasRead = true
+		r.isServer = r.isServer || answer.IsServer(r.name)
 	} else {
 		services = r.services.WithCritical(answer.CriticalOn(r.name))
 	}
-	r.isServer = r.isServer || answer.IsServer(r.name)
 
 	health := answer.Of(r.name, nil)
 	earlier := r.listings
