@@ -181,7 +181,8 @@ func TestServersAreThoseOfTheRunsDatacenterIfNoListShowsThem(t *testing.T) {
 
 				health, err := FindHealth(t.Context(), client, time.Second, HealthScope{AllCritical: true})
 
-				servers := slices.DeleteFunc(health.Names(), func(node string) bool { return !health.IsServer(node) })
+				isClient := func(node string) bool { return !health.IsServer(node) }
+				servers := slices.DeleteFunc(health.Names(), isClient)
 				if err != nil || !slices.Equal(servers, test.want) {
 					t.Errorf("got the servers %q and the error %v, want %q", servers, err, test.want)
 				}

@@ -79,14 +79,16 @@ func describeHolds(cfg *settings.Settings, shortage *rollout.Shortage) string {
 		advice += cfg.Style.Text("; if a failed node still serves, add it to %s", "WithoutNodes")
 	}
 	advice += fmt.Sprintf("; otherwise accept an outage, and take just the held nodes with %s and %s",
-		cfg.Style.Option("WithNodes", optionname.Names(shortage.Held)), cfg.Style.Option("WithMinAvailable", "0"))
+		cfg.Style.Option("WithNodes", optionname.Names(shortage.Held)),
+		cfg.Style.Option("WithMinAvailable", "0"))
 
 	holds := joinFirst(listed(shortage.Holds, describeHold), MaxListedServices, "; ")
 	return describeHalt(shortage) + ": " + holds + ": " + advice
 }
 
 func describeHold(hold rollout.Hold) string {
-	out := listed(hold.Out, func(n rollout.OutNode) string { return fmt.Sprintf("%v on %s", n.Outage, n.Name) })
+	describe := func(n rollout.OutNode) string { return fmt.Sprintf("%v on %s", n.Outage, n.Name) }
+	out := listed(hold.Out, describe)
 	if hold.NumMissing > 0 {
 		out = append(out, "a third server is missing")
 	}
@@ -95,5 +97,5 @@ func describeHold(hold rollout.Hold) string {
 }
 
 func hasFailedNode(hold rollout.Hold) bool {
-	return slices.ContainsFunc(hold.Out, func(out rollout.OutNode) bool { return out.Outage == rollout.Failed })
+	return slices.ContainsFunc(hold.Out, func(n rollout.OutNode) bool { return n.Outage == rollout.Failed })
 }

@@ -77,8 +77,7 @@ func TestFloorHoldsTheNodesOfADamagedService(t *testing.T) {
 			options: options{withoutDown}, batches: "n3", says: lastOfPair + "(critical on n2)",
 		},
 		"another service of a broken node": {
-			layout: "db,mq! db!,mq", says: "service db can't spare n1, because it serves on only 1 of 2 nodes " +
-				"(critical on n2); service mq can't spare n2",
+			layout: "db,mq! db!,mq", says: lastOfPair + "(critical on n2); service mq can't spare n2",
 		},
 	}
 	for name, test := range tests {
@@ -94,9 +93,11 @@ func TestFloorHoldsTheNodesOfADamagedService(t *testing.T) {
 func TestFloorMakesBatchesSmaller(t *testing.T) {
 	t.Parallel()
 	tests := map[string]struct{ layout, sizes, want string }{
-		"a fixed size":           {layout: "zk zk zk", sizes: "2", want: "n1 | n2 | n3"},
-		"half of five":           {layout: "zk zk zk zk zk", sizes: "5", want: "n1 n2 | n3 n4 | n5"},
-		"at most four":           {layout: "a a a a a a a a a", sizes: "9", want: "n1 n2 n3 n4 n5 | n6 n7 n8 n9"},
+		"a fixed size": {layout: "zk zk zk", sizes: "2", want: "n1 | n2 | n3"},
+		"half of five": {layout: "zk zk zk zk zk", sizes: "5", want: "n1 n2 | n3 n4 | n5"},
+		"at most four": {
+			layout: "a a a a a a a a a", sizes: "9", want: "n1 n2 n3 n4 n5 | n6 n7 n8 n9",
+		},
 		"a service of one node":  {layout: "a b", sizes: "2", want: "n1 n2"},
 		"unless it asks for all": {layout: "zk zk zk", sizes: "1,100%", want: "n1 | n2 n3"},
 		"and the service is intact": {
@@ -164,7 +165,7 @@ func TestHeldNodeStartsOnceItsPartnerServes(t *testing.T) {
 
 func TestWhatWasOutStaysOutIfItIsDeregistered(t *testing.T) {
 	t.Parallel()
-	const isDeregistered = "service db can't spare n3, because it serves on only 1 of 2 nodes (deregistered on "
+	const isDeregistered = "can't spare n3, because it serves on only 1 of 2 nodes (deregistered on "
 
 	runOnLayout(t, "within a call", "- - db db!", func(_ *testing.T, f *fleet) {
 		f.on("v1", leaves().to("n4").script(), "n1")
@@ -200,7 +201,7 @@ func TestWhatWasOutStaysOutIfItIsDeregistered(t *testing.T) {
 			f.after(10*time.Second, func() { f.SetServices("n4") })
 		}).script(), "n1")
 
-		patch := f.patch("patch", consulexec.WithNodes("n1", "n3"), consulexec.WithMinHealthyTime(20*time.Second))
+		patch := f.patch("patch", named("n1 n3"), consulexec.WithMinHealthyTime(20*time.Second))
 
 		patch.mustBeHeld(isDeregistered + "n4)")
 	})
@@ -221,7 +222,9 @@ func TestFailedNodeIsOutUnlessItIsExcluded(t *testing.T) {
 		toleratesOne := consulexec.WithMaxFailures(2)
 		f.on("v1", fails, "n1")
 
-		f.patch("patch", toleratesOne).mustBeHeld("(failed on n1)", "add it to WithoutNodes").checkBatches("n1 | n3")
+		held := f.patch("patch", toleratesOne).mustBeHeld("(failed on n1)", "add it to WithoutNodes")
+		held.checkBatches("n1 | n3")
+
 		f.patch("patch", toleratesOne, consulexec.WithoutNodes("n1")).mustSucceed().checkBatches("n2")
 	})
 }
@@ -257,7 +260,8 @@ func TestConsulsServersHaveAFloor(t *testing.T) {
 	server := exectest.ConsulServer()
 	blocksList := exectest.Fault{Match: exectest.Path(http.MethodGet, "/v1/internal/"), Do: exectest.Deny}
 
-	for name, faults := range map[string][]exectest.Fault{"listed": nil, "by their coordinates": {blocksList}} {
+	sources := map[string][]exectest.Fault{"listed": nil, "by their coordinates": {blocksList}}
+	for name, faults := range sources {
 		run := func(what string, servers nodeOptions, test func(*fleet)) {
 			t.Run(name+", "+what, func(t *testing.T) {
 				withCustomFleet(t, 4, servers, func(_ *testing.T, f *fleet) {

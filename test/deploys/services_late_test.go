@@ -148,16 +148,20 @@ func TestLastWaitLooksAtAllFinishedNodes(t *testing.T) {
 
 func TestSomeLateLossesHaltNothing(t *testing.T) {
 	t.Parallel()
+	drainsDB := setsInstance("db-0", api.HealthMaint)
+	degradesDB := setsInstance("db-0", api.HealthWarning)
 	tests := map[string]struct {
 		layout string
 		during change // the last batch
 	}{
 		"one death":            {layout: sixOfDB, during: killsDB.to("n1")},
 		"less than a quarter":  {layout: sixOfDB + " db db db", during: killsDB.toAll("n4 n5")},
-		"maintenance":          {layout: sixOfDB, during: setsInstance("db-0", api.HealthMaint).toAll("n1 n2")},
-		"a warning":            {layout: sixOfDB, during: setsInstance("db-0", api.HealthWarning).toAll("n1 n2")},
+		"maintenance":          {layout: sixOfDB, during: drainsDB.toAll("n1 n2")},
+		"a warning":            {layout: sixOfDB, during: degradesDB.toAll("n1 n2")},
 		"one of two instances": {layout: "db,db db,db db,db", during: killsDB.toAll("n1 n2")},
-		"roles move":           {layout: "replica replica primary primary", during: becomes("primary").toAll("n1 n2")},
+		"roles move": {
+			layout: "replica replica primary primary", during: becomes("primary").toAll("n1 n2"),
+		},
 		"a short outage": {layout: sixOfDB, during: func(f *fleet, _ string) {
 			killsDB.toAll("n1 n2 n3")(f, "")
 			f.after(healthyDeadline/2, func() { repairsDB.toAll("n1 n2 n3")(f, "") })

@@ -22,7 +22,8 @@ func TestFirstNodeThatDoesNotFitEndsTheBatch(t *testing.T) {
 	}
 	for name, test := range tests {
 		runOnLayout(t, name, test.layout, func(_ *testing.T, f *fleet) {
-			f.checkPatchBatches(test.want, named(test.names), consulexec.WithBatches(strings.Split(test.sizes, ",")...))
+			batches := consulexec.WithBatches(strings.Split(test.sizes, ",")...)
+			f.checkPatchBatches(test.want, named(test.names), batches)
 		})
 	}
 }
@@ -49,6 +50,8 @@ func TestLongSortedListIsNoOrder(t *testing.T) {
 	for i := range 21 {
 		numerically = append(numerically, fmt.Sprint("n", i+1))
 	}
+	bytewise := slices.Sorted(slices.Values(numerically))
+	rotated := slices.Concat(numerically[1:], numerically[:1])
 
 	tests := map[string]struct {
 		names    []string
@@ -57,9 +60,9 @@ func TestLongSortedListIsNoOrder(t *testing.T) {
 		warnings []string
 	}{
 		"numerically":      {names: numerically, layout: "db", warnings: []string{notKept}},
-		"bytewise":         {names: slices.Sorted(slices.Values(numerically)), layout: "db", warnings: []string{notKept}},
+		"bytewise":         {names: bytewise, layout: "db", warnings: []string{notKept}},
 		"twenty names":     {names: numerically[:20], layout: "db", isKept: true},
-		"not quite sorted": {names: slices.Concat(numerically[1:], numerically[:1]), layout: "db", isKept: true},
+		"not quite sorted": {names: rotated, layout: "db", isKept: true},
 		"nothing is moved": {names: numerically, layout: service, isKept: true},
 	}
 	for name, test := range tests {
