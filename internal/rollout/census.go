@@ -28,11 +28,8 @@ func (o Outage) String() string {
 	return [...]string{"serving", "critical", "deregistered", "down", "failed"}[o]
 }
 
-// Consul's servers count as a service. Their key is not that of any other service.
-const (
-	serversKey  checks.ServiceKey = ""
-	serversName                   = "consul"
-)
+// serversKey stands for Consul's servers, which count as a service. No other service has that key.
+const serversKey checks.ServiceKey = ""
 
 // A listing is one service on one node.
 type listing struct {
@@ -49,7 +46,8 @@ func indexOfService(listings []listing, key checks.ServiceKey) int {
 	return slices.IndexFunc(listings, func(l listing) bool { return l.key == key })
 }
 
-// A census lists the services of all nodes that had an agent in any answer, selected or not.
+// A census lists the services of all nodes that had an agent in any answer, selected or not, and of those
+// that the run has started.
 type census struct {
 	residents []*resident // in a stable order
 	byNode    map[checks.Key]*resident
@@ -82,8 +80,12 @@ func (c *census) of(name string) *resident {
 	return c.byNode[checks.KeyOf(name)]
 }
 
-// add adds a node that the census lacks.
+// add returns the named node, which it adds if necessary.
 func (c *census) add(name string) *resident {
+	if r := c.of(name); r != nil {
+		return r
+	}
+
 	r := &resident{name: name, serial: len(c.residents)}
 	c.residents = append(c.residents, r)
 	c.byNode[checks.KeyOf(name)] = r
@@ -141,7 +143,7 @@ func listingsOf(health checks.Health, services checks.Services, isServer bool) [
 
 	listings := make([]listing, 0, len(services.All))
 	if isServer { // a server votes whatever its checks say
-		listings = append(listings, listing{key: serversKey, name: serversName, runs: true, outage: ofAgent})
+		listings = append(listings, listing{key: serversKey, name: "consul", runs: true, outage: ofAgent})
 	}
 	if !health.HasAgent() {
 		return listings
@@ -180,11 +182,7 @@ func (r *resident) keepOut(was listing) {
 
 // expect records that a node should have the watched services of a baseline. Those that it lacks are out.
 func (c *census) expect(name string, baseline Services) {
-	r := c.of(name)
-	if r == nil {
-		r = c.add(name)
-	}
-
+	r := c.add(name)
 	for _, need := range baseline.Needs {
 		if need.isWatched() && indexOfService(r.listings, need.key()) < 0 {
 			r.keepOut(listing{key: need.key(), name: need.Name})

@@ -49,6 +49,9 @@ func (r *Rollout) Restore(history History, now time.Time) {
 			m.baseline = recorded.Baseline
 			m.instanceIDs = recorded.InstanceIDs
 		}
+		if r.members.watchesServices {
+			r.Health.census.add(n.Name) // if the node failed, its services are out even if it has left
+		}
 
 		isRetracted := r.Health.restoreVerdict(m, recorded.Verdict, r.config.Date())
 		if isRetracted {

@@ -229,6 +229,17 @@ func TestFailedNodeIsOutUnlessItIsExcluded(t *testing.T) {
 	})
 }
 
+func TestFailedNodeThatHasLeftIsOutInRepeatedCalls(t *testing.T) {
+	t.Parallel()
+	runOnLayout(t, "", "db db db", func(_ *testing.T, f *fleet) {
+		f.on("v1", fails, "n1")
+		f.patch("patch").mustFail(consulexec.ErrHalted)
+		f.Leave("n1")
+
+		f.patch("patch", consulexec.WithMaxFailures(2)).mustBeHeld("(failed on n1)").checkBatches("")
+	})
+}
+
 func TestFloorAndGate(t *testing.T) {
 	t.Parallel()
 	gateThat := func(do func(next []string)) consulexec.Option {
@@ -323,7 +334,7 @@ func TestFloorsCanBeLiftedForSomeNodes(t *testing.T) {
 
 func TestFlappingPartnersDoNotCauseEndlessPolls(t *testing.T) {
 	t.Parallel()
-	runOnLayout(t, "", "- db db db - db db", func(t *testing.T, f *fleet) {
+	runOnLayout(t, "", "- db db db - db db", func(_ *testing.T, f *fleet) {
 		// Each request finds db critical on one of the nodes that are not selected, by turns.
 		numRequests := 0
 		flaps := func(w http.ResponseWriter, r *http.Request, next http.Handler) {
