@@ -53,12 +53,15 @@ func (r *Rollout) Restore(history History, now time.Time) {
 			r.Health.census.add(n.Name) // if the node failed, its services are out even if it has left
 		}
 
+		// Another call may have revoked the node's verification.
+		isFailureNew := recorded.Verdict.Kind == nodes.Unhealthy && m.recordedVerdict.Kind != nodes.Unhealthy
+
 		isRetracted := r.Health.restoreVerdict(m, recorded.Verdict, r.config.Date())
 		if isRetracted {
 			r.repeatWaitAndGate()
 		}
 
-		if (isAckNew || isRetracted) && r.members.watchesServices {
+		if (isAckNew || isRetracted || isFailureNew) && r.members.watchesServices {
 			m.services = recorded.Services
 		}
 

@@ -203,6 +203,22 @@ func TestNodeThatLostAServiceLateLosesItsVerification(t *testing.T) {
 	})
 }
 
+func TestOverlappingCallDoesNotClearALateFailure(t *testing.T) {
+	t.Parallel()
+	runOnLayout(t, "", "db db db db db -", func(_ *testing.T, f *fleet) {
+		otherFails := consulexec.WithGate(func(_ context.Context, next []string, _ *consulexec.Result) error {
+			if next[0] == "n6" && f.releaseOf("n6") == "v0" {
+				killsDB.toAll("n4 n5")(f, "")
+				f.patch("patch", oneByOne, gate(0, nil)).checkFailed("n4 n5")
+				repairsDB(f, "n5")
+			}
+			return nil
+		})
+
+		f.patch("patch", oneByOne, otherFails).mustFail().checkFailed("n4")
+	})
+}
+
 func TestRunThatHasSucceededIgnoresLaterDeaths(t *testing.T) {
 	t.Parallel()
 	runOnLayout(t, "", "db db db -", func(_ *testing.T, f *fleet) {
