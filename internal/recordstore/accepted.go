@@ -108,12 +108,7 @@ func (calls acceptedCalls) onlyAddsNames(call acceptedCall) bool {
 	if !call.namesItsNodes() {
 		return false
 	}
-
-	others := except(call.Options, "WithNodes")
-	if call.liftsFloors() {
-		others = except(others, "WithMinAvailable")
-	}
-	_, exists := calls[digestOf(others)]
+	_, exists := calls[digestOf(except(call.Options, "WithNodes"))]
 	return exists
 }
 

@@ -308,6 +308,7 @@ func TestFloorsCanBeLiftedForSomeNodes(t *testing.T) {
 		f.patch("patch").mustBeHeld(`with WithNodes("n1", "n2") and WithMinAvailable("0")`)
 
 		f.patch("patch", rolesAlone...).mustSucceed().checkBatches("n2 | n1")
+		f.patch("patch", liftsFloors).checkMissing("WithNodes")
 		f.patch("patch").mustSucceed().checkBatches("")
 		f.patch("patch", inPairs).mustSucceed()
 	})
