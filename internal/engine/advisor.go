@@ -32,7 +32,7 @@ type advisor struct {
 	hasWarnedOfTooFewUp  bool
 	hasWarnedOfHidden    bool
 	hasWarnedOfOrder     bool
-	hasLookedAtOrder     bool
+	orderCheckedUpTo     string          // the last node of the last batch that warnOfOrder has seen
 	longestLag           time.Duration   // of the checks that warnOfSlowCheck has named
 	tooSlow              map[string]bool // the IDs of the checks that warnOfTooSlowChecks has named
 
@@ -115,10 +115,16 @@ func (a *advisor) warnOfOrder(batch []string) {
 		return
 	}
 
-	if !a.hasLookedAtOrder {
-		a.hasLookedAtOrder = true
+	// With WithConcurrency, the rest of one batch is upcoming many times, and each look visits all nodes.
+	last := batch[len(batch)-1]
+	if last == a.orderCheckedUpTo {
+		return
+	}
+	if a.orderCheckedUpTo == "" {
 		batch = a.rollout.ExpectedOrder()
 	}
+	a.orderCheckedUpTo = last
+
 	if a.rollout.WouldOvertake(batch) {
 		a.hasWarnedOfOrder = true
 		a.warn("", explain.OrderNotKept(a.cfg))
