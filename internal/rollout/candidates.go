@@ -130,8 +130,11 @@ func (m *member) entries(resident *resident, willSucceed bool) []entry {
 		}
 	}
 
+	old := m.terms.OldServices
 	for i := range entries {
 		e := &entries[i]
+		e.isExpectedBack = e.isOut() && old != nil && old.needFor(e.key).isWatched()
+
 		switch {
 		case m.HasFailed():
 			e.outage = Failed

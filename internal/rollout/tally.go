@@ -49,6 +49,8 @@ type entry struct {
 	isAwaited bool // the node is not healthy after the command unless the service serves
 	isOwed    bool // that remains so even if the service is out before the node's batch
 	isDrained bool // the service does not serve, but the gate has approved the node's batch
+
+	isExpectedBack bool // the node's rollback is meant to repair the service, but its wait does not insist
 }
 
 // A share says what one node means for the services. A nil share means nothing.
@@ -84,7 +86,7 @@ func (t *tally) add(node string, entries []entry, countsForQuotas bool) *share {
 		case e.isOut():
 			s.floor.addOut(node, e.outage)
 			sh.lacks = append(sh.lacks, s)
-			if e.runs || e.isOwed {
+			if e.runs || e.isOwed || e.isExpectedBack {
 				sh.restores = append(sh.restores, s)
 			}
 		default:

@@ -245,6 +245,15 @@ func TestRollbackMustRepairWhatDiedAfterItsRun(t *testing.T) {
 
 		f.undoPatch("undo").mustSucceed()
 	})
+	run("the survivor goes last, as the dry run predicts", func(f *fleet) {
+		repairsDB(f, "n1")
+		f.on("v0", repairsDB.script())
+		undo := with(patching, oneByOne, consulexec.WithRollbackOf("patch"))
+
+		_, err := f.newCaller().prepare("undo", "v0", undo...).Plan(f.t.Context())
+		must(f.t, err)
+		f.start("undo", "v0", undo...).mustSucceed().checkBatches("n2 | n3 | n1")
+	})
 	run("it does not", func(f *fleet) {
 		f.undoPatch("undo").mustFail().checkFailed("n1 n2 n3")
 
