@@ -160,13 +160,18 @@ func (l *lookBack) hasDied(m *member, baseline Services, need Need) bool {
 		return false
 	}
 
+	// In a retry, some baseline lists even a service that the command adds. But unlike a new role, that
+	// service served beside the one that has died.
+	servedThen := func(name string) bool { return m.verifiedWith.Named(name).Count().Serving > 0 }
 	isNewRole := func(s checks.Service) bool {
-		return s.Count().Serving > 0 && !baseline.watches(s.Name) && l.isListed(s.Name)
+		isNew := s.Count().Serving > 0 && !baseline.watches(s.Name)
+		servedBeside := servedThen(s.Name) && servedThen(need.Name)
+		return isNew && !servedBeside && l.isListed(s.Name)
 	}
 	return !slices.ContainsFunc(current.All, isNewRole)
 }
 
-// isListed reports whether the baseline of any node lists a service, which the command therefore did not add.
+// isListed reports whether the baseline of any node lists a service.
 func (l *lookBack) isListed(service string) bool {
 	if l.listed == nil {
 		l.listed = make(map[checks.ServiceKey]bool)

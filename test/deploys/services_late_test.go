@@ -81,6 +81,23 @@ func TestServiceThatDiesLateHaltsTheRollout(t *testing.T) {
 	}
 }
 
+func TestServiceThatThePatchStartsExcusesNoDeath(t *testing.T) {
+	t.Parallel()
+	for name, layout := range map[string]string{
+		"one node has it already": "db,added db db db db db",
+		"it was critical":         strings.Repeat("db,added! ", 6),
+	} {
+		runOnLayout(t, name, layout, func(_ *testing.T, f *fleet) {
+			f.on("v1", change(func(f *fleet, node string) {
+				f.provideOn(node, "db,added")
+				killsDB.late()(f, node)
+			}).script())
+
+			f.patch("patch", oneByOne).mustFail(consulexec.ErrHalted).checkFailed("n1 n2 n3")
+		})
+	}
+}
+
 func TestEachWaitLooksAtTheFirstThreeNodesOfItsServices(t *testing.T) {
 	t.Parallel()
 	const layout = "db db db db db - db db db"
