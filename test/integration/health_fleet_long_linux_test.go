@@ -22,6 +22,10 @@ const (
 
 	// fleetCheck is the ID of the check that fails while a node reboots.
 	fleetCheck = "running"
+
+	// fleetCheckConfig defines that check. Unlike a check with an interval, it cannot fail merely because
+	// the machine is busy.
+	fleetCheckConfig = `check { id = "` + fleetCheck + `", name = "up", ttl = "24h", status = "passing" }`
 )
 
 // A fleetService is a service of the mixed fleet.
@@ -47,17 +51,9 @@ func TestRebootRecipeSparesEveryServiceOfAMixedFleet(t *testing.T) {
 	startRecipe := prepareRebootRecipe(t, fleet.cluster.Address("web-1"), "", fleet.command())
 
 	wait := startRecipe()
-	ended := make(chan struct{})
-	go func() {
-		defer close(ended)
-		wait()
-	}()
-	for fleet.rebootBatch(t, ended) {
-	}
+	fleet.rebootAll(t, wait)
 
-	if status, _ := wait(); status != 0 {
-		t.Errorf("the recipe has exited with %d, want 0", status)
-	}
+	wait.check(t, 0)
 	fleet.starts.checkStartedOnceOn(t, fleet.cluster.Nodes()...)
 	if fleet.mostDown < 2 {
 		t.Errorf("at most %d nodes were down at once, want nodes of different services to share a batch",
@@ -68,8 +64,10 @@ func TestRebootRecipeSparesEveryServiceOfAMixedFleet(t *testing.T) {
 // A mixedFleet plays the part of shutdown. A node is down from the start of its command until the
 // rollout waits for its health. Its check fails meanwhile, but its agent keeps running.
 type mixedFleet struct {
-	cluster *devcluster.Cluster
-	starts  startLog
+	cluster  *devcluster.Cluster
+	id       string // of the rollout
+	services []fleetService
+	starts   startLog
 
 	rebootedDir string // has a file for each node that went down, which lets the node's command exit
 	pending     []string
@@ -78,33 +76,40 @@ type mixedFleet struct {
 }
 
 func startMixedFleet(t *testing.T) *mixedFleet {
-	// Unlike a check with an interval, this one cannot fail merely because the machine is busy.
-	check := fmt.Sprintf(`check { id = %q, name = %[1]q, ttl = "24h", status = "passing" }`, fleetCheck)
-
 	var nodes []devcluster.Node
 	for _, service := range fleetServices {
 		for _, name := range service.nodes {
 			node := devcluster.Node{Name: name, Env: []string{"NODE=" + name}}
 			if service.name == fleetServers {
 				node.Server = true
-				node.Config = check // of the node, because the leader registers this service
+				node.Config = fleetCheckConfig // of the node, because the leader registers this service
 			} else {
-				node.Config = fmt.Sprintf("service { name = %q, %s }", service.name, check)
+				node.Config = fmt.Sprintf("service { name = %q, %s }", service.name, fleetCheckConfig)
 			}
 			nodes = append(nodes, node)
 		}
 	}
 
 	cluster := devcluster.Start(t, devcluster.Config{Nodes: nodes, Open: true})
+	return newMixedFleet(t, cluster, "reboot-12", fleetServices)
+}
+
+// newMixedFleet returns a fleet for one rollout. Each node of the cluster must have fleetCheck, and the
+// first node must keep running.
+func newMixedFleet(
+	t *testing.T, cluster *devcluster.Cluster, id string, services []fleetService,
+) *mixedFleet {
 	f := &mixedFleet{
 		cluster:     cluster,
+		id:          id,
+		services:    services,
 		starts:      startLog(t.TempDir()),
 		rebootedDir: t.TempDir(),
 		pending:     slices.Clone(cluster.Nodes()),
 		down:        make(map[string]bool),
 	}
 	for _, node := range f.pending {
-		f.setCheck(t, node, api.HealthPassing)
+		setTTLCheck(t, f.cluster, node, fleetCheck, api.HealthPassing)
 	}
 	return f
 }
@@ -115,9 +120,17 @@ func (f *mixedFleet) command() string {
 	return f.starts.command(fmt.Sprintf(`until [ -e '%s'/"$NODE" ]; do sleep 0.2; done`, f.rebootedDir))
 }
 
-// rebootBatch takes each node down as it starts the command, and brings all of them back when the
-// rollout waits for them. It returns false if the recipe ends instead.
-func (f *mixedFleet) rebootBatch(t *testing.T, ended <-chan struct{}) bool {
+// rebootAll reboots one batch after another, until the recipe ends.
+func (f *mixedFleet) rebootAll(t *testing.T, wait recipeWait) {
+	ended := wait.ended()
+	for f.takeBatchDown(t, ended) {
+		f.bringBack(t)
+	}
+}
+
+// takeBatchDown takes each node down as it starts the command, until the rollout waits for all of them.
+// It returns false if the recipe ends instead.
+func (f *mixedFleet) takeBatchDown(t *testing.T, ended <-chan struct{}) bool {
 	hasEnded := false
 	waitUntil(t, "the rollout waits for a batch, or has ended", func() bool {
 		select {
@@ -134,12 +147,15 @@ func (f *mixedFleet) rebootBatch(t *testing.T, ended <-chan struct{}) bool {
 		}
 		return len(f.down) > 0 && f.isAwaited(t)
 	})
+	return !hasEnded
+}
 
+// bringBack ends the reboot of the nodes that are down.
+func (f *mixedFleet) bringBack(t *testing.T) {
 	for node := range f.down {
-		f.setCheck(t, node, api.HealthPassing)
+		setTTLCheck(t, f.cluster, node, fleetCheck, api.HealthPassing)
 	}
 	clear(f.down)
-	return !hasEnded
 }
 
 // takeDown takes a node down, and checks that its service survives.
@@ -148,7 +164,7 @@ func (f *mixedFleet) takeDown(t *testing.T, node string) {
 	f.down[node] = true
 	f.mostDown = max(f.mostDown, len(f.down))
 
-	for _, service := range fleetServices {
+	for _, service := range f.services {
 		up := slices.DeleteFunc(slices.Clone(service.nodes), func(name string) bool { return f.down[name] })
 		if slices.Contains(service.nodes, node) && len(up) < service.needs {
 			t.Errorf("%v are down at once, which leaves %s with %d nodes, want at least %d",
@@ -156,7 +172,7 @@ func (f *mixedFleet) takeDown(t *testing.T, node string) {
 		}
 	}
 
-	f.setCheck(t, node, api.HealthCritical)
+	setTTLCheck(t, f.cluster, node, fleetCheck, api.HealthCritical)
 	if err := os.WriteFile(filepath.Join(f.rebootedDir, node), nil, 0o600); err != nil {
 		t.Fatal(err)
 	}
@@ -164,8 +180,8 @@ func (f *mixedFleet) takeDown(t *testing.T, node string) {
 
 // isAwaited reports whether the rollout waits for the health of all nodes that are down.
 func (f *mixedFleet) isAwaited(t *testing.T) bool {
-	client := f.cluster.Client("web-1")
-	status, err := consulexec.Status(t.Context(), "reboot-12", consulexec.WithClient(client))
+	client := f.cluster.Client(f.cluster.Nodes()[0])
+	status, err := consulexec.Status(t.Context(), f.id, consulexec.WithClient(client))
 	if err != nil || status.State != consulexec.RunWaitingForHealth {
 		return false
 	}
@@ -175,17 +191,21 @@ func (f *mixedFleet) isAwaited(t *testing.T) bool {
 	})
 }
 
-// setCheck sets the status of a node's check, and waits until the catalog has that status.
-func (f *mixedFleet) setCheck(t *testing.T, node, status string) {
-	client := f.cluster.Client(node)
-	if err := client.Agent().UpdateTTL(fleetCheck, "", status); err != nil {
+// setTTLCheck sets the status of a node's check, and waits until the catalog has that status.
+func setTTLCheck(t *testing.T, cluster *devcluster.Cluster, node, id, status string) {
+	client := cluster.Client(node)
+	if err := client.Agent().UpdateTTL(id, "", status); err != nil {
 		t.Fatal(err)
 	}
+	waitForCheckStatus(t, client, node, id, status)
+}
 
-	waitUntil(t, fmt.Sprintf("the check of %s is %s", node, status), func() bool {
+// waitForCheckStatus waits until the catalog has a node's check with this status.
+func waitForCheckStatus(t *testing.T, client *api.Client, node, id, status string) {
+	waitUntil(t, fmt.Sprintf("the check %s of %s is %s", id, node, status), func() bool {
 		checks, _, err := client.Health().Node(node, nil)
 		return err == nil && slices.ContainsFunc(checks, func(c *api.HealthCheck) bool {
-			return c.CheckID == fleetCheck && c.Status == status
+			return c.CheckID == id && c.Status == status
 		})
 	})
 }

@@ -7,10 +7,10 @@ import (
 	"os"
 	"os/exec"
 	"path/filepath"
-	"regexp"
 	"slices"
 	"strings"
 	"sync"
+	"syscall"
 	"testing"
 	"time"
 
@@ -136,17 +136,18 @@ func testRebootRecipe(t *testing.T, cluster *devcluster.Cluster) {
 
 	// On app-2, it does not come back.
 	rebootWithoutMail("app-2")
-	const wantReason = "app-2: unhealthy: service mail was passing before the command"
-	if status, output := wait(); status != 2 || !strings.Contains(output, wantReason) {
-		t.Fatalf("the recipe has exited with %d, want 2 and %q", status, wantReason)
-	}
+	wait.check(t, 2, "app-2: unhealthy: service mail was passing before the command")
 	starts.checkStartedOnceOn(t, "app-1", "app-2")
 
 	// The guide says to repair the service, and to repeat the command.
 	startMail("app-2")
-	status, output := startRecipe()()
-	if status != 0 || strings.Count(output, "warning") != 1 || !strings.Contains(output, "relies on TTL") {
-		t.Errorf("the repeated recipe has exited with %d, want 0 and only the warning about TTLs", status)
+	var wantWarnings []string
+	if devcluster.VersionAtLeast(t, 1, 14) { // 1.8 reports no intervals, so TTL checks do not stand out
+		wantWarnings = []string{"relies on TTL"}
+	}
+	output := startRecipe().check(t, 0, wantWarnings...)
+	if got := strings.Count(output, "warning"); got != len(wantWarnings) {
+		t.Errorf("the repeated recipe has printed %d warnings, want only %q", got, wantWarnings)
 	}
 	starts.checkStartedOnceOn(t, "app-1", "app-2", "app-3")
 }
@@ -154,23 +155,75 @@ func testRebootRecipe(t *testing.T, cluster *devcluster.Cluster) {
 // A recipeWait waits for a call of consul-exec, and returns its exit status and output.
 type recipeWait func() (status int, output string)
 
-// prepareRebootRecipe returns a function that starts the guide's call of consul-exec, with shorter times
-// and another command. selector replaces the guide's -node, if any. If empty, it selects all nodes.
-func prepareRebootRecipe(t *testing.T, address, selector, command string) (start func() recipeWait) {
-	// The nodes are this machine, so they must never get the guide's own command.
-	const reboot = "/usr/sbin/shutdown -r +1"
-	flags, found := strings.CutSuffix(testutil.DocBlock(t, rollingPage, "-id=reboot-12"),
-		"'sudo -n "+reboot+"'\n")
-	if !found || strings.Contains(flags, "shutdown") {
-		t.Fatalf("want a recipe whose only command is %q, got:\n%s", reboot, flags)
+// ended returns a channel that is closed when the call has ended.
+func (wait recipeWait) ended() <-chan struct{} {
+	ended := make(chan struct{})
+	go func() {
+		defer close(ended)
+		wait()
+	}()
+	return ended
+}
+
+// check waits for the call, and returns its output. It ends the test unless the call exits with
+// wantStatus, and prints each of wantTexts.
+func (wait recipeWait) check(t *testing.T, wantStatus int, wantTexts ...string) string {
+	t.Helper()
+
+	status, output := wait()
+	isMissing := func(text string) bool { return !strings.Contains(output, text) }
+	if status != wantStatus || slices.ContainsFunc(wantTexts, isMissing) {
+		t.Fatalf("the recipe has exited with %d, want %d and the texts %q", status, wantStatus, wantTexts)
 	}
+	return output
+}
+
+// prepareRebootRecipe returns a function that starts the guide's call of consul-exec, with shorter times
+// and another command. selector replaces the guide's -node. If empty, it selects all nodes.
+func prepareRebootRecipe(t *testing.T, address, selector, command string) (start func() recipeWait) {
+	script := readRebootRecipe(t, "reboot-12", selector, rebootHealthyTime, rebootDeadline)
+	shell := newRecipeShell(t, address)
+	return func() recipeWait { return shell.start(t, script, command) }
+}
+
+// readRebootRecipe returns the guide's block of code with this ID, as a script for a [recipeShell].
+// The other arguments replace the guide's -node, -min-healthy-time and -healthy-deadline.
+func readRebootRecipe(t *testing.T, id, selector string, healthyTime, deadline time.Duration) string {
+	const reboot = "/usr/sbin/shutdown -r +1"
 	testutil.DocBlock(t, rollingPage, "NOPASSWD: "+reboot+"\n") // sudo allows exactly that
 
-	flags = regexp.MustCompile(` -node=\S+`).ReplaceAllString(flags, "")
-	flags = strings.Replace(flags, "-id=reboot-12", "-id=reboot-12 "+selector, 1)
-	flags = strings.Replace(flags, "-min-healthy-time=2m", "-min-healthy-time="+rebootHealthyTime.String(), 1)
-	flags = strings.Replace(flags, "-healthy-deadline=15m", "-healthy-deadline="+rebootDeadline.String(), 1)
+	script := testutil.DocBlock(t, rollingPage, "-id="+id)
+	script = replaceOnce(t, script, "-node='^app-'", selector)
+	script = replaceOnce(t, script, "-min-healthy-time=2m", "-min-healthy-time="+healthyTime.String())
+	script = replaceOnce(t, script, "-healthy-deadline=15m", "-healthy-deadline="+deadline.String())
 
+	// The nodes are this machine, so they must never get the guide's own command.
+	script = replaceOnce(t, script, "'sudo -n "+reboot+"'", recipeCommand)
+	if strings.Contains(script, "shutdown") || strings.Contains(script, "sudo") {
+		t.Fatalf("want a recipe whose only command is %q, got another in:\n%s", reboot, script)
+	}
+	return script
+}
+
+// replaceOnce replaces a part of a script, and fails the test unless that part occurs exactly once.
+func replaceOnce(t *testing.T, script, part, replacement string) string {
+	t.Helper()
+	if n := strings.Count(script, part); n != 1 {
+		t.Fatalf("got %q %d times, want it once in:\n%s", part, n, script)
+	}
+	return strings.Replace(script, part, replacement, 1)
+}
+
+// recipeCommand stands for the nodes' command in the script of a [recipeShell].
+const recipeCommand = `"$0"`
+
+// A recipeShell runs scripts that call consul-exec.
+type recipeShell struct {
+	env []string
+}
+
+// newRecipeShell builds consul-exec, and points it at the agent with this address.
+func newRecipeShell(t *testing.T, address string) recipeShell {
 	bin := t.TempDir()
 	build := exec.CommandContext(t.Context(), "go", "build", "-trimpath", "-ldflags=-s", "-o", bin, ".")
 	build.Dir = filepath.Join(testutil.RepositoryRoot, "cmd", "consul-exec")
@@ -178,24 +231,32 @@ func prepareRebootRecipe(t *testing.T, address, selector, command string) (start
 		t.Fatalf("go build: %v\n%s", err, output)
 	}
 
-	return func() recipeWait {
-		var output strings.Builder
-		call := exec.CommandContext(t.Context(), "sh", "-c", "exec "+flags+`"$0"`, command)
-		call.Env = append(os.Environ(), "PATH="+bin+":"+os.Getenv("PATH"), "CONSUL_HTTP_ADDR="+address)
-		call.Stdout = &output
-		call.Stderr = &output
-		if err := call.Start(); err != nil {
-			t.Fatal(err)
-		}
+	env := append(os.Environ(), "PATH="+bin+":"+os.Getenv("PATH"), "CONSUL_HTTP_ADDR="+address)
+	return recipeShell{env: env}
+}
 
-		wait := sync.OnceValues(func() (int, string) {
-			_ = call.Wait() // the exit status says enough
-			t.Logf("the recipe has printed:\n%s", &output)
-			return call.ProcessState.ExitCode(), output.String()
-		})
-		t.Cleanup(func() { wait() })
-		return wait
+// start starts a script, which is killed when the test ends.
+func (s recipeShell) start(t *testing.T, script, command string) recipeWait {
+	var output strings.Builder
+	call := exec.CommandContext(t.Context(), "sh", "-c", script, command)
+	call.Env = s.env
+	call.Stdout = &output
+	call.Stderr = &output
+
+	// Killing only the shell would leave consul-exec running.
+	call.SysProcAttr = &syscall.SysProcAttr{Setpgid: true}
+	call.Cancel = func() error { return syscall.Kill(-call.Process.Pid, syscall.SIGKILL) }
+	if err := call.Start(); err != nil {
+		t.Fatal(err)
 	}
+
+	wait := sync.OnceValues(func() (int, string) {
+		_ = call.Wait() // the exit status says enough
+		t.Logf("the recipe\n%shas printed:\n%s", script, &output)
+		return call.ProcessState.ExitCode(), output.String()
+	})
+	t.Cleanup(func() { wait() })
+	return wait
 }
 
 func testNodeMaintenance(t *testing.T, r *rollout) {
