@@ -140,11 +140,12 @@ type healthReader struct {
 	retryFor time.Duration
 
 	keepsAllNodes bool // servicesOf also returns the nodes that it happened to receive
+	isListBlocked bool // see listNodes; finding that out again could take all of retryFor
 }
 
 // readAll makes the requests of a full poll. It fails if the list of services lacks a node that has
 // an agent, because the node would seem to have no service to watch.
-func (r healthReader) readAll(ctx context.Context, scope HealthScope) (checks.Snapshot, error) {
+func (r *healthReader) readAll(ctx context.Context, scope HealthScope) (checks.Snapshot, error) {
 	const attempts = 2 // the node may have left between the two lists
 
 	var missing string
@@ -165,7 +166,7 @@ func (r healthReader) readAll(ctx context.Context, scope HealthScope) (checks.Sn
 	return checks.Snapshot{}, fmt.Errorf(format, consul.ErrUnavailable, missing)
 }
 
-func (r healthReader) readWithServices(ctx context.Context, scope HealthScope) (checks.Snapshot, error) {
+func (r *healthReader) readWithServices(ctx context.Context, scope HealthScope) (checks.Snapshot, error) {
 	snapshot, err := r.read(ctx, scope)
 	if err != nil {
 		return checks.Snapshot{}, err
@@ -180,7 +181,7 @@ func (r healthReader) readWithServices(ctx context.Context, scope HealthScope) (
 }
 
 // addOtherNodes adds the services that a snapshot lacks. A node that the answer omits has just left.
-func (r healthReader) addOtherNodes(ctx context.Context, snapshot *checks.Snapshot) error {
+func (r *healthReader) addOtherNodes(ctx context.Context, snapshot *checks.Snapshot) error {
 	isComplete := func(name string) bool { return !snapshot.LacksServicesOf(name) }
 	others := slices.DeleteFunc(snapshot.Names(), isComplete)
 	slices.Sort(others)
@@ -195,7 +196,7 @@ func (r healthReader) addOtherNodes(ctx context.Context, snapshot *checks.Snapsh
 	return nil
 }
 
-func (r healthReader) read(ctx context.Context, scope HealthScope) (checks.Snapshot, error) {
+func (r *healthReader) read(ctx context.Context, scope HealthScope) (checks.Snapshot, error) {
 	var snapshot checks.Snapshot
 	if r.service != "" {
 		err := r.addInstances(ctx, &snapshot)
@@ -225,7 +226,7 @@ func (r healthReader) read(ctx context.Context, scope HealthScope) (checks.Snaps
 }
 
 // addInstances adds all instances of the service to a snapshot. Consul ignores the case of its name.
-func (r healthReader) addInstances(ctx context.Context, snapshot *checks.Snapshot) error {
+func (r *healthReader) addInstances(ctx context.Context, snapshot *checks.Snapshot) error {
 	var instances []struct {
 		Node    struct{ Node string }
 		Service Service
@@ -251,7 +252,7 @@ type listedNode struct {
 }
 
 // servicesOf implements [ReadServices].
-func (r healthReader) servicesOf(ctx context.Context, names []string) (checks.ServiceList, error) {
+func (r *healthReader) servicesOf(ctx context.Context, names []string) (checks.ServiceList, error) {
 	isWanted := make(map[checks.Key]bool, len(names))
 	for _, name := range names {
 		isWanted[checks.KeyOf(name)] = true
@@ -278,11 +279,14 @@ func (r healthReader) servicesOf(ctx context.Context, names []string) (checks.Se
 // listNodes returns the nodes that match a filter. It requests the list that Consul's web UI uses,
 // because no other list of several nodes shows the services that have no check. If an agent or a
 // gateway refuses that list, listNodes does without those services.
-func (r healthReader) listNodes(ctx context.Context, filter string) ([]listedNode, api.QueryMeta, error) {
+func (r *healthReader) listNodes(ctx context.Context, filter string) ([]listedNode, api.QueryMeta, error) {
 	var listed []listedNode
-	meta, err := r.get(ctx, healthQuery{endpoint: "/v1/internal/ui/nodes", filter: filter}, &listed)
-	if !isBlocked(err) {
-		return listed, meta, err
+	if !r.isListBlocked {
+		meta, err := r.get(ctx, healthQuery{endpoint: "/v1/internal/ui/nodes", filter: filter}, &listed)
+		if !isBlocked(err) {
+			return listed, meta, err
+		}
+		r.isListBlocked = true
 	}
 
 	all, meta, err := r.checksWithStatus(ctx, api.HealthAny, filter)
@@ -317,7 +321,7 @@ func nodeFilters(names []string) []string {
 
 // checksWithStatus returns the checks that have the given status and match filter. The index of the
 // answer changes whenever any check changes.
-func (r healthReader) checksWithStatus(
+func (r *healthReader) checksWithStatus(
 	ctx context.Context, status, filter string,
 ) ([]checks.Check, api.QueryMeta, error) {
 	var found []checks.Check
@@ -351,7 +355,7 @@ type healthQuery struct {
 // It does not use a blocking query, because a client agent has been seen to answer one with status
 // 200 while its only server was frozen. It asks for a consistent read, because Consul's
 // discovery_max_stale setting makes stale answers the default.
-func (r healthReader) get(ctx context.Context, query healthQuery, out any) (api.QueryMeta, error) {
+func (r *healthReader) get(ctx context.Context, query healthQuery, out any) (api.QueryMeta, error) {
 	op := consul.Operation{
 		Action:     "read the health of nodes",
 		Permission: listNodes.Permission,

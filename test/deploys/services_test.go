@@ -328,12 +328,21 @@ func TestCallIsRefusedIfTheStoredServicesAreDamaged(t *testing.T) {
 
 func TestServicesAreWatchedIfTheListOfTheWebUIIsBlocked(t *testing.T) {
 	t.Parallel()
-	withMixedFleet(t, func(_ *testing.T, f *fleet) {
-		f.Fault(exectest.Fault{Match: exectest.Path(http.MethodGet, "/v1/internal/"), Do: exectest.Deny})
-		f.on("v1", leaves(hasWeb).script(), "n2")
+	for name, blocks := range map[string]exectest.Action{
+		"by the agent":           exectest.Deny,
+		"by a gateway, with 403": exectest.Respond(http.StatusForbidden, "Forbidden"),
+		"by a gateway, with 404": exectest.Respond(http.StatusNotFound, "Not Found"),
+	} {
+		runOnMixedFleet(t, name, func(_ *testing.T, f *fleet) {
+			f.Fault(exectest.Fault{Match: exectest.Path(http.MethodGet, "/v1/internal/"), Do: blocks})
+			f.on("v1", leaves(hasWeb).script(), "n2")
 
-		f.patch("").mustFail().checkErrorSays("n2: unhealthy", lostMail)
-	})
+			patch := f.patch("patch").mustFail()
+
+			patch.checkErrorSays("n2: unhealthy", lostMail)
+			patch.checkTakesLessThan(time.Minute)
+		})
+	}
 }
 
 func TestBatchDoesNotStartIfItsServicesCannotBeRead(t *testing.T) {
