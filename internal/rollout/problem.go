@@ -105,6 +105,6 @@ func lostServices(lost []Need, current checks.Services) nodes.Check {
 
 // outService describes a node on which the service of a hold is out.
 func outService(hold Hold, outage Outage) nodes.Check {
-	const format = "service %s is out there (%v), and so can't spare %s"
-	return otherLoss(fmt.Sprintf(format, hold.Service, outage, hold.Held[0]))
+	const format = "service %s can't spare %s while it is out on this node (%v)"
+	return otherLoss(fmt.Sprintf(format, hold.Service, hold.Held[0], outage))
 }

@@ -148,7 +148,7 @@ func TestHeldNodeStartsOnceItsPartnerServes(t *testing.T) {
 
 		f.patch("patch", repairs, consulexec.WithoutNodes("n2")).mustSucceed().checkBatches("n3 | n1")
 
-		want := []string{"[n2] service db is out there (critical), and so can't spare n1"}
+		want := []string{"[n2] service db can't spare n1 while it is out on this node (critical)"}
 		if !slices.Equal(reasons, want) {
 			t.Errorf("the run has waited for %q, want %q", reasons, want)
 		}
