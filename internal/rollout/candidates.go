@@ -130,10 +130,13 @@ func (m *member) entries(resident *resident, willSucceed bool) []entry {
 		}
 	}
 
+	// Only a forecast may count on a repair. Once the node has had its turn, the census decides.
 	old := m.terms.OldServices
+	isToBeRolledBack := old != nil && m.isWaiting() && !willSucceed
+
 	for i := range entries {
 		e := &entries[i]
-		e.isExpectedBack = e.isOut() && old != nil && old.needFor(e.key).isWatched()
+		e.isExpectedBack = e.isOut() && isToBeRolledBack && old.needFor(e.key).isWatched()
 
 		switch {
 		case m.HasFailed():

@@ -271,6 +271,11 @@ func TestRollbackMustRepairWhatDiedAfterItsRun(t *testing.T) {
 		must(f.t, err)
 		f.start("undo", "v0", undo...).mustSucceed().checkBatches("n2 | n3 | n1")
 	})
+	run("and stays untouched if the others are not repaired", func(f *fleet) {
+		repairsDB.toAll("n1 n2")(f, "")
+
+		f.undoPatch("undo", oneByOne).mustBeHeld("can't spare n1, n2").checkBatches("n3")
+	})
 	run("it does not", func(f *fleet) {
 		f.undoPatch("undo").mustFail().checkFailed("n1 n2 n3")
 
