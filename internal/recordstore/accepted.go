@@ -122,6 +122,17 @@ func (calls acceptedCalls) newest() acceptedCall {
 	return binding[0]
 }
 
+// toRepeat returns the call whose options continue the run. That is the newest one, unless it lifted the
+// floors for a few nodes of a larger selection.
+func (calls acceptedCalls) toRepeat() acceptedCall {
+	for _, call := range calls.binding() {
+		if !call.liftsFloors() {
+			return call
+		}
+	}
+	return calls.newest()
+}
+
 // haveFloorFor reports whether there is at least one call, and every call has a floor for service.
 func (calls acceptedCalls) haveFloorFor(service string) bool {
 	for _, call := range calls {

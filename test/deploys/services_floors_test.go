@@ -304,10 +304,13 @@ func TestFloorsCanBeLiftedForSomeNodes(t *testing.T) {
 	const layout = "primary,replica! primary!,replica - zk zk zk"
 	rolesAlone := options{consulexec.WithNodes("n2", "n1"), liftsFloors}
 
-	runOnLayout(t, "after a halt", layout, func(_ *testing.T, f *fleet) {
+	runOnLayout(t, "after a halt", layout, func(t *testing.T, f *fleet) {
 		f.patch("patch").mustBeHeld(`with WithNodes("n1", "n2") and WithMinAvailable("0")`)
 
 		f.patch("patch", rolesAlone...).mustSucceed().checkBatches("n2 | n1")
+		if toRepeat := fmt.Sprint(f.status("patch").Options); strings.Contains(toRepeat, "WithMinAvailable") {
+			t.Errorf("the status has the options %s, want those of the whole run", toRepeat)
+		}
 		f.patch("patch", liftsFloors).checkMissing("WithNodes")
 		f.patch("patch").mustSucceed().checkBatches("")
 		f.patch("patch", inPairs).mustSucceed()
