@@ -78,9 +78,13 @@ func describeHolds(cfg *settings.Settings, shortage *rollout.Shortage) string {
 	if slices.ContainsFunc(shortage.Holds, hasFailedNode) {
 		advice += cfg.Style.Text("; if a failed node still serves, add it to %s", "WithoutNodes")
 	}
+
+	held := cfg.Style.Option("WithNodes", optionname.Names(shortage.Held))
+	if cfg.Names != nil {
+		held += " as the only list of nodes," // lists add up
+	}
 	advice += fmt.Sprintf("; otherwise accept an outage, and take just the held nodes with %s and %s",
-		cfg.Style.Option("WithNodes", optionname.Names(shortage.Held)),
-		cfg.Style.Option("WithMinAvailable", "0"))
+		held, cfg.Style.Option("WithMinAvailable", "0"))
 
 	holds := joinFirst(listed(shortage.Holds, describeHold), MaxListedServices, "; ")
 	return describeHalt(shortage) + ": " + holds + ": " + advice

@@ -174,10 +174,18 @@ func (s *serviceTally) hold() Hold {
 	return hold
 }
 
-// heldNames returns the names of the candidates that a floor holds.
-func heldNames(candidates []candidate) []string {
-	isFree := func(c candidate) bool { return !c.isUp() || c.share.heldBy() == nil }
-	return candidateNames(slices.DeleteFunc(slices.Clone(candidates), isFree))
+// heldNext returns the held nodes that would start next if there were no floors, in that order.
+func (p *planner) heldNext() []string {
+	var names []string
+	for _, c := range p.queue.remaining() {
+		switch {
+		case c.isUp() && c.share.heldBy() != nil:
+			names = append(names, c.name)
+		case c.isUp() && p.keepsOrder:
+			return names
+		}
+	}
+	return names
 }
 
 // holdReport describes a wait for these floors, apart from its deadline.

@@ -58,8 +58,7 @@ func (r *Rollout) ServicesForBatch() []string {
 	}
 
 	// Any of these nodes may end a wait for the floor.
-	held := p.queue.remaining()
-	return sortedSet(inDoubt, heldNames(held), holdReport(holdsOn(held)).Nodes)
+	return sortedSet(inDoubt, p.heldNext(), holdReport(holdsOn(p.queue.remaining())).Nodes)
 }
 
 // servicesNeededFor returns the nodes on whose services the choice of a batch relies.

@@ -43,6 +43,13 @@ func TestOnlyNodesWithoutTheServiceOvertakeAHeldNode(t *testing.T) {
 	})
 }
 
+func TestAdviceForHeldNodesKeepsTheOrder(t *testing.T) {
+	t.Parallel()
+	runOnLayout(t, "", "zk zk - db db! zk!", func(_ *testing.T, f *fleet) {
+		f.checkPatchIsHeld("", `with WithNodes("n2", "n1") as the only list`, named("n2 n1 n3 n4"))
+	})
+}
+
 func TestLongSortedListIsNoOrder(t *testing.T) {
 	t.Parallel()
 	const notKept = "the order of WithNodes is not kept"

@@ -3,6 +3,7 @@ package cmdline
 import (
 	"fmt"
 	"regexp"
+	"slices"
 	"strconv"
 	"strings"
 	"unicode"
@@ -95,7 +96,10 @@ func flagWithValue(option consulexec.OptionValue, quote func(string) string) str
 	}
 
 	value := strings.Join(option.Values, ",")
-	if option.Name == "WithNodes" || option.Name == "WithoutNodes" {
+	switch option.Name {
+	case "WithNodes":
+		value = foldInOrder(option.Values)
+	case "WithoutNodes":
 		value = nodeset.Fold(option.Values)
 	}
 
@@ -104,4 +108,24 @@ func flagWithValue(option consulexec.OptionValue, quote func(string) string) str
 		flag += fmt.Sprintf(" (and %d more)", option.Omitted)
 	}
 	return flag
+}
+
+// foldInOrder is like [nodeset.Fold], but spells out a short list whose order folding would change. Whoever
+// copies the flag would otherwise start the nodes in another order.
+func foldInOrder(names []string) string {
+	const maxSpelledOut = 20
+
+	folded := nodeset.Fold(names)
+	if len(names) > maxSpelledOut {
+		return folded
+	}
+	if list, err := nodeset.Parse(folded, 0); err != nil || slices.Equal(list.Names, names) {
+		return folded
+	}
+
+	var escaped []string
+	for _, name := range names {
+		escaped = append(escaped, nodeset.Escape(name))
+	}
+	return strings.Join(escaped, ",")
 }
