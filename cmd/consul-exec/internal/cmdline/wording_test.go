@@ -40,7 +40,7 @@ func TestUnprintableValueIsNeitherExpandedNorCutSilently(t *testing.T) {
 		`-filter='a != b\n$(id)'`: {Name: "WithFilter", Values: []string{"a != b\n$(id)"}},
 		`-filter='\n";id;"'`:      {Name: "WithFilter", Values: []string{"\n\";id;\""}},
 		`-filter='\x7f\t$(id)'`:   {Name: "WithFilter", Values: []string{"\x7f\t$(id)"}},
-		`-nodes='z\x200b,q[1-2]' (and 51 more)`: {
+		`-nodes='z\x200b,q1,q2' (and 51 more)`: {
 			Name: "WithNodes", Values: []string{"z\u200b", "q1", "q2"}, Omitted: 51,
 		},
 	}
