@@ -103,7 +103,7 @@ func dropEachSafeguard(c *cluster) {
 		return // the call would rightly begin a run with other options than the trial's
 	}
 
-	for i := range c.trial.safeguardsOf(c.firstCall(), approveAll) {
+	for i := range c.trial.safeguardsOf(&call{release: firstRelease}, approveAll) {
 		careless := call{release: firstRelease, dropsSafeguard: i + 1}
 		if _, err := consulexec.New(firstRelease, c.trial.optionsOf(&careless, approveAll)...); err == nil {
 			c.run(c.begin(careless))

@@ -21,11 +21,13 @@ import (
 )
 
 // The callers talk to the agent of db. All other nodes have two instances of the service web, and web-4 is
-// the Consul server.
+// the Consul server. A mixed fleet adds services, and the further nodes of largeProduction.
 var (
-	production = []string{"web-1", "web-2", "web-3", "web-4"}
-	webNodes   = append([]string{"stage"}, production...)
-	allNodes   = append([]string{"db"}, webNodes...)
+	production  = []string{"web-1", "web-2", "web-3", "web-4"}
+	webNodes    = append([]string{"stage"}, production...)
+	commonNodes = append([]string{"db"}, webNodes...)
+
+	largeProduction = slices.Concat(production, []string{"web-5", "web-6", "web-7", "web-8", "web-9"})
 )
 
 const (
@@ -67,6 +69,7 @@ func play(t *testing.T, h *history) {
 		c := newCluster(t, h, random)
 		defer c.server.Close()
 
+		c.trial.fleet.damage(c)
 		if c.trial.condition != nil {
 			c.trial.condition(c)
 		}
@@ -103,12 +106,12 @@ func newCluster(t *testing.T, h *history, random *rand.Rand) *cluster {
 	}
 
 	var nodes []exectest.Option
-	for _, name := range allNodes {
+	for _, name := range c.trial.nodes() {
 		nodes = append(nodes, c.newNode(name))
 		c.commandTimes[name] = 3*time.Second + upTo(random, time.Second)
 	}
 	for i := range c.trial.limits.extraNodes {
-		nodes = append(nodes, c.newNode(fmt.Sprint("stage-", i)))
+		nodes = append(nodes, c.newNode(extraNode(i)))
 	}
 	if dc := c.trial.extra.datacenter; dc != "" {
 		nodes = []exectest.Option{c.newNode("web-in-dc1"), exectest.Datacenter(dc, nodes...)}
@@ -122,20 +125,22 @@ func newCluster(t *testing.T, h *history, random *rand.Rand) *cluster {
 	return c
 }
 
+func extraNode(i int) string { return fmt.Sprint("stage-", i) }
+
 func (c *cluster) newNode(name string) exectest.Option {
 	opts := []exectest.NodeOption{
 		exectest.Run(c.execute),
 		exectest.AckAfter(gossipTime),
 		exectest.WithMeta(map[string]string{"env": environmentOf(name)}),
 	}
-	if name != "db" {
-		opts = append(opts, instancesOf(name)...)
-		c.instances[name] = len(instancesOf(name))
-	}
+	instances := c.instancesOf(name, 0)
+	opts = append(opts, instances...)
+	c.instances[name] = len(instances)
+
 	if name == c.trial.agent.nodeName() && c.trial.agent.option != nil {
 		opts = append(opts, c.trial.agent.option)
 	}
-	if name == "web-4" {
+	if c.trial.provides(name, servers) {
 		opts = append(opts, exectest.ConsulServer())
 	}
 	return exectest.Node(name, opts...)
@@ -148,11 +153,26 @@ func environmentOf(node string) string {
 	return "test"
 }
 
-func instancesOf(node string) []exectest.NodeOption {
-	return []exectest.NodeOption{
-		exectest.WithServiceInstance("web-a", "web", environmentOf(node)),
-		exectest.WithServiceInstance("web-b", "web", environmentOf(node)),
+// instancesOf returns the instances of a node that has these problems. Their IDs are in mixed case.
+func (c *cluster) instancesOf(node string, problems problemKind) []exectest.NodeOption {
+	tag := environmentOf(node)
+
+	var instances []exectest.NodeOption
+	for _, service := range c.registeredOn(node, problems) {
+		instances = append(instances, exectest.WithServiceInstance(service+"-A", service, tag))
+		if service == "web" && problems&instanceMissing == 0 {
+			instances = append(instances, exectest.WithServiceInstance("web-B", service, tag))
+		}
 	}
+	return instances
+}
+
+// registeredOn returns the services that the agent of a node with these problems has.
+func (c *cluster) registeredOn(node string, problems problemKind) []string {
+	return where(c.trial.servicesOf(node), func(service string) bool {
+		isMissing := service == "web" && problems&serviceMissing != 0
+		return service != servers && !isMissing
+	})
 }
 
 func upTo(random *rand.Rand, limit time.Duration) time.Duration {
@@ -214,11 +234,11 @@ func (c *cluster) leftovers() []string {
 func (c *cluster) execute(ctx context.Context, j *exectest.Job) int {
 	var effect effect
 	takes := c.commandTimes[j.Node]
-	if j.Node == "web-2" && j.Command == firstRelease {
+	if j.Command == firstRelease && c.trial.effect.hits(j.Node) {
 		effect = c.trial.effect
-		if c.trial.isSlow || c.trial.workload.isSlow {
-			takes += slowTime
-		}
+	}
+	if j.Command == firstRelease && j.Node == "web-2" && (c.trial.isSlow || c.trial.workload.isSlow) {
+		takes += slowTime
 	}
 	firstLine := fmt.Sprintln(j.Node, "installs", j.Command, strings.Repeat("x", effect.padding))
 	lastLine := fmt.Sprintln(j.Node, "is done", strings.Repeat("y", effect.padding))
@@ -231,6 +251,12 @@ func (c *cluster) execute(ctx context.Context, j *exectest.Job) int {
 	c.recordEnd(e, effect.exitCode, wasKilled)
 
 	c.endProblems(j.Node, drained)
+	if !wasKilled {
+		c.endProblems(j.Node, diskFull)
+	}
+	if !wasKilled && c.trial.fleet.isRepaired {
+		c.endProblems(j.Node, deadService)
+	}
 	if !wasKilled && j.Command != firstRelease {
 		c.endProblems(j.Node, serviceProblems)
 	}
@@ -298,7 +324,7 @@ func (c *cluster) beginProblem(p problem, lasts time.Duration) {
 
 	c.mu.Lock()
 	c.history.problems = append(c.history.problems, &p)
-	c.log("%s %s%s", node, problemTexts[kind], describeLength(lasts))
+	c.log("%s %s%s%s", node, problemTexts[kind], p.service, describeLength(lasts))
 	executions := slices.Clone(c.history.executions)
 	c.mu.Unlock()
 
@@ -361,7 +387,8 @@ func (c *cluster) endProblems(node string, kinds problemKind) {
 func (c *cluster) publish(node string) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	has := func(kinds problemKind) bool { return c.history.problemsAt(node, c.now())&kinds != 0 }
+	problems := c.history.problemsAt(node, c.now())
+	has := func(kinds problemKind) bool { return problems&kinds != 0 }
 
 	switch {
 	case has(left):
@@ -375,35 +402,34 @@ func (c *cluster) publish(node string) {
 		c.server.StartAgent(node)
 	}
 
-	if has(inMaintenance) {
-		c.server.SetHealth(node, "", api.HealthMaint)
-	} else {
+	if has(diskFull) {
+		c.server.SetHealth(node, "", api.HealthCritical)
+	} else if !has(inMaintenance) {
 		c.server.SetHealth(node, "", api.HealthPassing)
 	}
-
-	instances := instancesOf(node)
-	if has(serviceMissing) || node == "db" {
-		instances = nil
-	} else if has(instanceMissing) {
-		instances = instances[:1]
+	if has(inMaintenance) {
+		c.server.SetHealth(node, "", api.HealthMaint)
 	}
+
+	instances := c.instancesOf(node, problems)
 	if len(instances) != c.instances[node] {
 		c.instances[node] = len(instances)
 		c.server.SetServices(node, instances...)
 	}
-	if instances == nil {
-		return
-	}
 
-	switch {
-	case has(critical):
-		c.server.SetHealth(node, "web", api.HealthCritical)
-	case has(warning):
-		c.server.SetHealth(node, "web", api.HealthWarning)
-	default:
-		c.server.SetHealth(node, "web", api.HealthPassing)
-	}
-	if has(drained | serviceInMaintenance) {
-		c.server.SetHealth(node, "web", api.HealthMaint)
+	for _, service := range c.registeredOn(node, problems) {
+		isWeb := service == "web"
+		isDead := has(deadService) && slices.Contains(c.trial.fleet.dead[node], service)
+		switch {
+		case isDead, isWeb && has(critical):
+			c.server.SetHealth(node, service, api.HealthCritical)
+		case isWeb && has(warning):
+			c.server.SetHealth(node, service, api.HealthWarning)
+		default:
+			c.server.SetHealth(node, service, api.HealthPassing)
+		}
+		if has(drained) || isWeb && has(serviceInMaintenance) {
+			c.server.SetHealth(node, service, api.HealthMaint)
+		}
 	}
 }

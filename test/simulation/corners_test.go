@@ -85,6 +85,31 @@ var corners = []string{
 	"limits=all services, selection=regexp, extra=slow checks, release=gets unhealthy later",
 	"limits=all services of many nodes, selection=regexp, fault=check fails briefly, at=exit of web-2",
 
+	// Each service has a floor, unless the call lifts it.
+	"limits=all services in turn, fleet=dead member",
+	"limits=all services in turn, fleet=member is down",
+	"limits=all services in turn, fleet=server is down",
+	"limits=all services in turn, fleet=two servers",
+	"limits=all services, fleet=member is repaired",
+	"limits=all services, selection=names, fleet=dead partner",
+	"limits=all services by three, fleet=half of a large service is dead",
+	"limits=all services by three, selection=names out of order, release=fails, fleet=dead member",
+	"limits=all services without floors, fleet=dead member",
+	"workload=repeat, limits=all services in turn, selection=held nodes first, fleet=dead partner",
+	"workload=repeat, limits=all services without floors, selection=names",
+
+	// The floor would allow more than a quarter, or the order given keeps a batch small.
+	"limits=all services by three, fleet=full disks",
+	"limits=all services by three, selection=names out of order, fleet=intact",
+	"limits=all services in turn, selection=names out of order, fleet=member is repaired",
+
+	// Services die after their first wait: early enough for a later wait, or only for the last.
+	"limits=all services in turn, selection=regexp, release=dies later everywhere",
+	"limits=all services in turn, selection=regexp, exclusion=servers, release=leaves later everywhere, " +
+		"fleet=intact",
+	"limits=all services in turn, selection=regexp, exclusion=servers, release=leaves later everywhere, " +
+		"fleet=dead member",
+
 	// A changed node dies before its turn in the next deploy, and could use up the limit of the rollback.
 	"workload=concurrent deploy, limits=three nodes in turn, selection=service, without-down=yes, " +
 		"release=fails, interrupt-at=exit of web-2, fault=agent restarts, at=exit of web-2, " +

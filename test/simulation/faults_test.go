@@ -2,6 +2,7 @@ package simulation
 
 import (
 	"cmp"
+	"slices"
 	"time"
 
 	"github.com/consulexec/consulexec/exectest"
@@ -146,6 +147,12 @@ type effect struct {
 	padding  int           // the bytes that it adds to each line of output
 	causes   problemKind   // permanently
 	after    time.Duration // from the end of the command
+
+	hitsAll bool // of webNodes, and not only web-2
+}
+
+func (e effect) hits(node string) bool {
+	return node == "web-2" || e.hitsAll && slices.Contains(webNodes, node)
 }
 
 var effects = map[string]effect{
@@ -159,6 +166,9 @@ var effects = map[string]effect{
 	"loses an instance":      {causes: instanceMissing},
 	"removes the service":    {causes: serviceMissing},
 	"shuts down its machine": {causes: poweredOff, after: minHealthyTime + 2500*time.Millisecond},
+
+	"dies later everywhere":   {causes: critical, after: 3 * minHealthyTime / 2, hitsAll: true},
+	"leaves later everywhere": {causes: serviceMissing, after: 3 * minHealthyTime, hitsAll: true},
 }
 
 // An agent says how that of one node behaves during the whole trial.

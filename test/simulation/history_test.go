@@ -81,7 +81,8 @@ type problem struct {
 	period
 	node          string
 	kind          problemKind
-	isFromRelease bool // and not from a fault
+	service       string // for deadService
+	isFromRelease bool   // and not from a fault
 }
 
 // A problemKind is one bit, so that kinds can be combined. problemTexts says what each means.
@@ -101,6 +102,8 @@ const (
 	critical
 	warning
 	serviceCrashed
+	diskFull
+	deadService
 
 	unreachable     = agentDown | left | poweredOff
 	rebooted        = poweredOff | wiped // its commands have died
@@ -109,6 +112,8 @@ const (
 	outOfService    = ineligible | critical
 	unhealthy       = outOfService | warning
 	serviceProblems = serviceMissing | instanceMissing | critical | warning | serviceCrashed
+
+	nodeOutOfService = unreachable | inMaintenance | diskFull // whatever its services do
 )
 
 var problemTexts = map[problemKind]string{
@@ -125,6 +130,8 @@ var problemTexts = map[problemKind]string{
 	critical:             "has critical checks",
 	warning:              "has checks with a warning",
 	serviceCrashed:       "stops serving, which its checks do not show yet",
+	diskFull:             "has a critical check of its own",
+	deadService:          "has a dead instance of ",
 }
 
 // A function is one of the library's functions that reach the nodes.
@@ -285,10 +292,18 @@ func (c *call) hasGivenUp(node string, t instant) bool {
 	return c.hasReported(consulexec.EventGiveUp, node, t)
 }
 
-// hasNodeIn reports whether the call's result has a node in a state.
-func (c *call) hasNodeIn(state consulexec.State) bool {
-	return slices.ContainsFunc(c.result.Nodes, func(n consulexec.NodeResult) bool { return n.State == state })
+// nodesIn returns the nodes that have a state in the call's result.
+func (c *call) nodesIn(state consulexec.State) []string {
+	var nodes []string
+	for _, n := range c.result.Nodes {
+		if n.State == state {
+			nodes = append(nodes, n.Node)
+		}
+	}
+	return nodes
 }
+
+func (c *call) hasNodeIn(state consulexec.State) bool { return c.nodesIn(state) != nil }
 
 func (c *call) hasLostNodeWithoutAck() bool {
 	return slices.ContainsFunc(c.result.Nodes, func(n consulexec.NodeResult) bool {
@@ -370,7 +385,7 @@ func (h *history) wasUnlisted(node string, reason problemKind, c *call) bool {
 // excludesUnknownName reports whether a call was refused for excluding a node that had left the catalog.
 func (h *history) excludesUnknownName(c *call) bool {
 	hasLeft := func(node string) bool { return h.writesOff(c, node) && h.wasEver(node, left, c.period) }
-	return slices.ContainsFunc(allNodes, hasLeft) && errors.As(c.err, new(*consulexec.OptionError))
+	return slices.ContainsFunc(h.nodes(), hasLeft) && errors.As(c.err, new(*consulexec.OptionError))
 }
 
 // isGoneAt reports whether no process of an execution is left at t.
@@ -496,6 +511,9 @@ func (h *history) hadUnhealthyNode(c *call) bool {
 	return slices.ContainsFunc(h.problems, func(p *problem) bool {
 		if p.kind == drained {
 			return h.hasConcurrentCall(c) // whose gate may drain a node that has finished
+		}
+		if p.kind == deadService || p.kind == diskFull {
+			return false // the former is not watched, and the command repairs the latter
 		}
 		isToRepair := p.isFromRelease && c.release != firstRelease && p.from < c.from
 		return p.from <= c.until && !isToRepair
@@ -749,6 +767,21 @@ func (h *history) batches() []*batch {
 	return batches
 }
 
+// sizeOf returns the largest size that the successes before a batch allow.
+func (h *history) sizeOf(b *batch) int {
+	successes := len(where(b.earlier, func(e *execution) bool { return e.hasSucceededBy(b.at) }))
+
+	var limit int
+	for _, size := range h.limits.batches {
+		limit = numNodes(size, len(h.selectedBy(b.call)))
+		if successes < limit {
+			break
+		}
+		successes -= limit
+	}
+	return limit
+}
+
 // pollTime is how old an answer about health may be while a call still acts on it.
 const pollTime = 2500 * time.Millisecond
 
@@ -800,7 +833,7 @@ func (e *execution) beforeBatch() period {
 // hadPassingService reports whether the service was certainly passing on the node before its batch.
 func (h *history) hadPassingService(e *execution) bool {
 	beforeGate := between(0, justBefore(min(e.from, e.call.gateAskedAt(e.node))))
-	return e.node != "db" && !h.wasEver(e.node, unhealthy, e.beforeBatch()) &&
+	return slices.Contains(webNodes, e.node) && !h.wasEver(e.node, unhealthy, e.beforeBatch()) &&
 		!h.wasEver(e.node, drained, beforeGate)
 }
 

@@ -169,7 +169,7 @@ func (c *cluster) serve(w http.ResponseWriter, r *http.Request, next http.Handle
 		c.crash(call)
 	}
 	if kind == events {
-		c.reach(eventIsSent, recipientsOf(r)...)
+		c.reach(eventIsSent, c.recipientsOf(r)...)
 	}
 
 	latency, action := c.treatmentOf(call, kind)
@@ -214,9 +214,9 @@ func jobKey(prefix, session string) string {
 }
 
 // recipientsOf returns the nodes whose names an event matches.
-func recipientsOf(event *http.Request) []string {
+func (c *cluster) recipientsOf(event *http.Request) []string {
 	filter := regexp.MustCompile(event.URL.Query().Get("node"))
-	return where(allNodes, filter.MatchString)
+	return where(c.trial.nodes(), filter.MatchString)
 }
 
 // treatmentOf returns how long a request takes now, and what then becomes of it.

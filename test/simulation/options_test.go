@@ -73,12 +73,15 @@ var workloads = map[string]workload{
 // A selection has the selectors of a run. See cluster_test.go for the nodes.
 type selection struct {
 	options options
-	nodes   []string   // those that match; nil means all
-	first   *selection // replaces these two fields in the first call
+	nodes   []string   // those that match if the fleet has them, in the order of any names; nil means all
+	first   *selection // replaces these two fields and liftsFloors in the first call
+
+	liftsFloors bool // as in limits
+	listsNodes  bool // WithNodes(nodes...), which depends on the fleet
 
 	byService   bool // WithService("web"), which a floor also implies
 	byServiceID bool // options has WithServiceIDRegexp
-	byName      bool // options has WithNodes
+	byName      bool // it has WithNodes
 	noDiscovery bool
 }
 
@@ -88,8 +91,8 @@ var firstStage = []string{"web-1", "web-2"}
 
 var selections = map[string]selection{
 	"service": {byService: true},
-	"regexp":  {nodes: production, options: options{consulexec.WithNodeRegexp("^web")}},
-	"filter":  {nodes: production, options: options{consulexec.WithFilter(`Meta.env == "prod"`)}},
+	"regexp":  {nodes: largeProduction, options: options{consulexec.WithNodeRegexp("^web")}},
+	"filter":  {nodes: largeProduction, options: options{consulexec.WithFilter(`Meta.env == "prod"`)}},
 	"tag":     {nodes: production, options: options{consulexec.WithTagRegexp("prod")}, byService: true},
 	"service ID": {
 		nodes:       production,
@@ -103,6 +106,16 @@ var selections = map[string]selection{
 		options: options{consulexec.WithNodes(production...)},
 		byName:  true,
 	},
+	"names out of order": {
+		nodes:      []string{"web-6", "web-3", "web-5", "web-1", "web-2", "web-9", "web-8", "web-7", "web-4"},
+		listsNodes: true,
+		byName:     true,
+	},
+	"held nodes first": {
+		first: &selection{
+			nodes: firstStage, options: options{consulexec.WithNodes(firstStage...)}, liftsFloors: true,
+		},
+	},
 	"names with a typo": {
 		nodes:   []string{"web-1", "web-2", "web-3", mistypedName},
 		options: options{consulexec.WithNodes("web-1", "web-2", "web-3", mistypedName)},
@@ -110,12 +123,12 @@ var selections = map[string]selection{
 	},
 	"names without discovery": {
 		nodes:       production,
-		options:     options{consulexec.WithNodes(allNodes...), consulexec.WithNodeRegexp("^web")},
+		options:     options{consulexec.WithNodes(commonNodes...), consulexec.WithNodeRegexp("^web")},
 		byName:      true,
 		noDiscovery: true,
 	},
 	"no discovery": {
-		nodes:       production,
+		nodes:       largeProduction,
 		options:     options{consulexec.WithNodeRegexp("^web")},
 		noDiscovery: true,
 	},
@@ -136,11 +149,12 @@ func (s selection) knowsNodes() bool { return s.byName || !s.noDiscovery }
 type exclusion struct {
 	option   consulexec.Option
 	nodes    []string
-	noReplay bool // it only keeps them from sending their output again
+	service  string // its nodes in a mixed fleet are excluded too
+	noReplay bool   // it only keeps them from sending their output again
 }
 
 var exclusions = map[string]exclusion{
-	"servers": {nodes: []string{"web-4"}, option: consulexec.WithoutServers()},
+	"servers": {nodes: []string{"web-4"}, service: servers, option: consulexec.WithoutServers()},
 	"name":    {nodes: []string{"web-3"}, option: consulexec.WithoutNodes("web-3")},
 	"regexp":  {nodes: []string{"web-3"}, option: consulexec.WithNodeRegexp("[^3]$")},
 	"filter":  {nodes: []string{"web-3"}, option: consulexec.WithFilter(`Node != "web-3"`)},
@@ -160,6 +174,7 @@ type limits struct {
 	maxFailures int
 	floor       string // WithMinAvailable, which comes with WithService and WithMinHealthyTime
 	allServices bool   // WithMinHealthyTime without WithService
+	liftsFloors bool   // WithMinAvailable("0") without WithService
 	gate        *gate
 	extraNodes  int // further nodes like "stage"; polls for health work differently from 100 on
 }
@@ -167,7 +182,7 @@ type limits struct {
 // A gate takes some seconds to approve a batch.
 type gate struct {
 	refuses string // the batch with this node
-	drains  bool   // it puts the service on the nodes into maintenance, which their command ends
+	drains  bool   // it puts the services on the nodes into maintenance, which their command ends
 }
 
 var limitRows = map[string]limits{
@@ -192,8 +207,10 @@ var limitRows = map[string]limits{
 	"all services and draining": {
 		batches: []string{"2"}, allServices: true, maxFailures: 2, gate: &gate{drains: true},
 	},
-	"all services in turn":       {batches: []string{"1"}, allServices: true},
-	"all services of many nodes": {batches: []string{"1", "100%"}, allServices: true, extraNodes: 100},
+	"all services in turn":        {batches: []string{"1"}, allServices: true},
+	"all services of many nodes":  {batches: []string{"1", "100%"}, allServices: true, extraNodes: 100},
+	"all services by three":       {batches: []string{"3"}, allServices: true, maxFailures: 3},
+	"all services without floors": {batches: []string{"1", "60%"}, allServices: true, liftsFloors: true},
 }
 
 func (l limits) waitsForService() bool { return l.floor != "" }
@@ -261,7 +278,7 @@ func (tr trial) isWaitRefused() bool    { return tr.limits.waitsForService() && 
 
 // coversWholeService reports whether the deploys wait for health, and select by the service alone.
 func (tr trial) coversWholeService() bool {
-	return tr.limits.waitsForService() && tr.selection.options == nil && tr.exclusion.option == nil
+	return tr.limits.waitsForService() && tr.selection.nodes == nil && tr.exclusion.option == nil
 }
 
 func (tr trial) hasRecovery() bool { return tr.workload.hasRecovery || tr.workload.hasID }
@@ -280,15 +297,37 @@ func (tr trial) lastDeploy() string {
 	return firstRelease
 }
 
-// selectedBy returns the nodes that a call's options match if nothing is wrong with them.
-func (tr trial) selectedBy(c *call) []string {
+// liftsFloors reports whether a call has WithMinAvailable("0") without a service.
+func (tr trial) liftsFloors(c *call) bool {
+	return tr.limits.liftsFloors || tr.selection.of(c).liftsFloors
+}
+
+// hasFloors reports whether each service has a floor in a call.
+func (tr trial) hasFloors(c *call) bool { return tr.limits.allServices && !tr.liftsFloors(c) }
+
+// hasOrder reports whether a call has WithNodes. No row has a list that is too long to be an order.
+func (tr trial) hasOrder(c *call) bool {
+	return c.release != rollback && (tr.selection.byName || c.number == 1 && tr.selection.first != nil)
+}
+
+// matchedBy returns the nodes that a call's selection matches, whatever other options exclude.
+func (tr trial) matchedBy(c *call) []string {
+	existing := tr.nodes()
 	nodes := tr.selection.of(c).nodes
 	if nodes == nil {
-		nodes = allNodes
+		return existing
 	}
-	return slices.DeleteFunc(slices.Clone(nodes), func(node string) bool {
+	return where(nodes, func(node string) bool {
+		return node == mistypedName || slices.Contains(existing, node)
+	})
+}
+
+// selectedBy returns the nodes that a call's options match if nothing is wrong with them.
+func (tr trial) selectedBy(c *call) []string {
+	return slices.DeleteFunc(tr.matchedBy(c), func(node string) bool {
 		lacksService := node == "db" && tr.hasService()
-		return lacksService || slices.Contains(tr.exclusion.nodes, node) || tr.writesOff(c, node)
+		isExcluded := slices.Contains(tr.exclusion.nodes, node) || tr.provides(node, tr.exclusion.service)
+		return lacksService || isExcluded || tr.writesOff(c, node)
 	})
 }
 
@@ -316,6 +355,7 @@ func (tr trial) safeguardsOf(c *call, gate gateFunc) options {
 
 	var list optionList
 	list.addIf(c.release != rollback, tr.selection.of(c).options...)
+	list.addIf(c.release != rollback && tr.selection.listsNodes, consulexec.WithNodes(tr.matchedBy(c)...))
 	list.addIf(tr.hasService(), consulexec.WithService("web"))
 	list.addIf(tr.exclusion.option != nil, tr.exclusion.option)
 	list.addIf(l.batches != nil, consulexec.WithBatches(l.batches...))
@@ -343,6 +383,7 @@ func (tr trial) optionsOf(c *call, gate gateFunc) options {
 	list.addIf(tr.limits.maxFailures > 0, consulexec.WithMaxFailures(tr.limits.maxFailures))
 	list.addIf(tr.limits.waitsForHealth(), consulexec.WithMinHealthyTime(minHealthyTime))
 	list.addIf(tr.limits.waitsForHealth(), consulexec.WithHealthyDeadline(healthyDeadline))
+	list.addIf(tr.liftsFloors(c), consulexec.WithMinAvailable("0"))
 	list.addIf(tr.withoutDown, consulexec.WithoutDown())
 	list.addIf(tr.extra.option != nil, tr.extra.option)
 	return append(list, consulexec.WithHeartbeat(heartbeat))

@@ -58,8 +58,6 @@ var allPromises = []promise{
 	waitNeedsChecks,
 	batchWaitsForHealth,
 	successWaitsForHealth,
-	failingServiceMakesNoCanary,
-	otherServicesCountOnlyOnce,
 	succeededNodeWasHealthy,
 	unhealthyNodeWasUnhealthy,
 	keepsFloor,
@@ -68,6 +66,19 @@ var allPromises = []promise{
 	batchSkipsMaintenance,
 	batchSkipsMissingService,
 	maxNodesSkipsMaintenance,
+
+	// Rollouts without a service.
+	failingServiceMakesNoCanary,
+	oneLateDeathFailsNoNode,
+	lateDeathsHaltTheRun,
+	lastWaitFindsLateDeaths,
+	healthWaitListsOnlyUnverifiedNodes,
+	eachServiceKeepsItsFloor,
+	onlyHeldNodesRemainAtFloor,
+	heldNodesHaltWithTheirError,
+	liftedFloorsObligeNoCall,
+	batchHoldsAQuarterOfEachService,
+	keepsTheOrderGiven,
 
 	// IDs.
 	repeatReportsEarlierNodes,
@@ -330,6 +341,7 @@ func failureHasACause(c *checker, h *history) {
 		cannotRecover := !h.selection.knowsNodes() && call.hadConsulFault()
 		lacksBusyNode := call.failedWith(consulexec.ErrMinAvailable) && h.writesOffNodeOf(firstRelease, call)
 		hasWrittenOff := h.writesOffNodeOf(call.release, call)
+		isHeld := h.limits.allServices && call.failedWith(consulexec.ErrMinAvailable)
 		if c.except(h.wasInterrupted(call), "Result.Done: it was ended by the context") ||
 			c.except(call.hadConsulFault() && !h.mustRecover(call), "Result.Done: by a Consul failure") ||
 			c.except(cannotRecover, "Rare cases: A run that does not know its nodes cannot recover") ||
@@ -344,6 +356,8 @@ func failureHasACause(c *checker, h *history) {
 					"causes the run to return an error.") ||
 			c.except(h.limits.waitsForHealth() && h.hadUnhealthyNode(call),
 				"Every node has an outcome: or the node is unhealthy") ||
+			c.except(isHeld, // see onlyHeldNodesRemainAtFloor
+				"Without a service: If only held nodes remain, the run halts with ErrMinAvailable") ||
 			c.except(len(h.selectedBy(call)) < h.extra.minNodes, "WithMinNodes: makes the run fail") ||
 			c.except(h.agent.losesOutput,
 				"NodeResult.Err: a node that succeeded has one if output is missing") ||
@@ -571,7 +585,7 @@ func killReturnsInTime(c *checker, h *history) {
 			"How long a kill takes: five if the run uses WithoutDiscovery without WithNodes") {
 			limit += 5 * time.Second
 		}
-		mayLackConfirmation := slices.ContainsFunc(allNodes, h.hadAgentFault) || call.lostKeys
+		mayLackConfirmation := slices.ContainsFunc(h.nodes(), h.hadAgentFault) || call.lostKeys
 		if c.except(mayLackConfirmation,
 			"How long a kill takes: A node does not confirm the kill: Up to about 35 seconds") {
 			limit = 40 * time.Second
@@ -685,16 +699,7 @@ func onlySuccessesGrowBatches(c *checker, h *history) {
 		"then moves to the next size, and keeps the last size until the end.")
 
 	for _, b := range h.batches() {
-		successes := len(where(b.earlier, func(e *execution) bool { return e.hasSucceededBy(b.at) }))
-
-		var limit int
-		for _, size := range h.limits.batches {
-			limit = numNodes(size, len(h.selectedBy(b.call)))
-			if successes < limit {
-				break
-			}
-			successes -= limit
-		}
+		limit := h.sizeOf(b)
 		c.require(len(b.starts) <= limit, "%v has more than %d nodes", b, limit)
 	}
 }
@@ -772,50 +777,6 @@ func successWaitsForHealth(c *checker, h *history) {
 		for _, e := range starts {
 			if !c.except(h.writesOff(call, e.node), "Nodes that never come back: nor judge its health") {
 				c.require(h.hasPassedWait(e, wait), "%v has succeeded before %v was healthy", call, e)
-			}
-		}
-	}
-}
-
-func failingServiceMakesNoCanary(c *checker, h *history) {
-	c.promises("Without a service: A node on which some service has no passing instance is no canary " +
-		"for nodes without such a service.")
-	if !h.limits.allServices || h.limits.batches[0] != "1" || !h.hasServiceChecks() {
-		return
-	}
-
-	for _, b := range h.batches() {
-		if c.except(b.call.release == rollback, "Without a service: A rollback keeps the baseline") {
-			continue
-		}
-		healthy := where(b.starts, h.hadPassingService)
-		canaries := where(b.earlier, func(e *execution) bool {
-			return !h.wasAlways(e.node, critical|warning, between(0, e.from))
-		})
-		c.require(len(healthy) <= 1 || len(canaries) > 0, "%v has had no canary", b)
-	}
-}
-
-func otherServicesCountOnlyOnce(c *checker, h *history) {
-	c.promises("Without a service: Until a wait first finds a node healthy, each service there needs")
-	if !h.limits.allServices {
-		return
-	}
-
-	for _, call := range h.returned(runFunction) {
-		for _, n := range call.result.Nodes {
-			e := h.executionOf(call.release, n.Node)
-			if e == nil || e.call != call || !errors.As(n.Err, new(*consulexec.UnhealthyError)) {
-				continue
-			}
-
-			// A later batch of the call shows that a wait has judged the node.
-			for _, b := range h.batches() {
-				if b.call == call && slices.Contains(b.earlier, e) && h.limits.failureLimit() == 1 &&
-					call.hasReported(consulexec.EventExit, e.node, b.at) {
-					wasDown := h.wasEver(e.node, unreachable|inMaintenance, between(e.until, call.until))
-					c.require(wasDown, "%v has failed %s for a service after %v", call, e.node, b)
-				}
 			}
 		}
 	}
@@ -989,6 +950,291 @@ func maxNodesSkipsMaintenance(c *checker, h *history) {
 		}
 		wasInMaintenance := h.wasAlways(e.node, inMaintenance, between(e.call.from, e.from))
 		c.require(!wasInMaintenance, "%v has run in maintenance", e)
+	}
+}
+
+// Rollouts without a service.
+
+func failingServiceMakesNoCanary(c *checker, h *history) {
+	c.promises("Without a service: A node on which some service has no passing instance is no canary " +
+		"for nodes without such a service.")
+	if !h.limits.allServices || h.limits.batches[0] != "1" || !h.hasServiceChecks() {
+		return
+	}
+
+	for _, b := range h.batches() {
+		if c.except(b.call.release == rollback, "Without a service: A rollback keeps the baseline") {
+			continue
+		}
+		healthy := where(b.starts, func(e *execution) bool {
+			return h.hadPassingService(e) && !h.wasEver(e.node, deadService|diskFull, between(0, e.from))
+		})
+		canaries := where(b.earlier, func(e *execution) bool {
+			beforeBatch := between(leadTime, e.from)
+			isUnlisted := h.wasEver(e.node, serviceMissing, beforeBatch)
+			return isUnlisted || !h.wasAlways(e.node, critical|warning|deadService, beforeBatch)
+		})
+		c.require(len(healthy) <= 1 || len(canaries) > 0, "%v has had no canary", b)
+	}
+}
+
+func oneLateDeathFailsNoNode(c *checker, h *history) {
+	c.promises("Without a service: Until a wait first finds a node healthy, each service there needs")
+	if !h.limits.allServices {
+		return
+	}
+
+	for _, call := range h.returned(runFunction) {
+		for _, n := range call.result.Nodes {
+			e := h.executionOf(call.release, n.Node)
+			if e == nil || e.call != call || !errors.As(n.Err, new(*consulexec.UnhealthyError)) {
+				continue
+			}
+			hasDied := h.deathsOf(e.node).touch(between(e.until, call.until))
+			if c.except(hasDied && h.mayHaveDiedTwice(call, call.until),
+				"Without a service: While the service has died on two of them, every finished node on "+
+					"which it has died is unhealthy") {
+				continue
+			}
+
+			// A later batch of the call shows that a wait has judged the node.
+			for _, b := range h.batches() {
+				if b.call == call && slices.Contains(b.earlier, e) && h.limits.failureLimit() == 1 &&
+					call.hasReported(consulexec.EventExit, e.node, b.at) {
+					wasDown := h.wasEver(e.node, unreachable|inMaintenance, between(e.until, call.until))
+					c.require(wasDown, "%v has failed %s for a service after %v", call, e.node, b)
+				}
+			}
+		}
+	}
+}
+
+func lateDeathsHaltTheRun(c *checker, h *history) {
+	c.promises("Without a service: Each wait also looks at the first three verified nodes of each " +
+		"service of its batch. While the service has died on two of them, every finished node on which " +
+		"it has died is unhealthy")
+	if !h.limits.allServices || h.limits.failureLimit() > 1 {
+		return // the first three are then hard to tell, because they leave out the failed nodes
+	}
+
+	batches := h.batches()
+	for i := 1; i < len(batches); i++ {
+		last, next := batches[i-1], batches[i]
+		hasWaitedForWeb := last.call == next.call && slices.ContainsFunc(last.starts, h.hadPassingService)
+		if !hasWaitedForWeb ||
+			c.except(next.call.release == rollback, "Without a service: A rollback keeps the baseline") {
+			continue
+		}
+
+		verified := where(last.earlier, func(e *execution) bool {
+			return h.provides(e.node, "web") && !h.leavesOut(next.call, e)
+		})
+		wait := between(lastSuccess(next.call, next.earlier, next.at), next.at)
+		dead := where(certainlyFirst(3, verified), func(e *execution) bool {
+			return h.hasDied(e, wait) && !c.except(h.newlyServes(e),
+				"Without a service: or if a role has moved: the node newly serves a service")
+		})
+		c.require(len(dead) < 2, "%v has begun, although the service had died after %v", next, dead)
+	}
+}
+
+func lastWaitFindsLateDeaths(c *checker, h *history) {
+	c.promises("Without a service: The last wait looks at all finished nodes. If a service has died on " +
+		"at least two of them, and on at least a quarter of those on which it was watched, those are " +
+		"unhealthy.")
+	if !h.limits.allServices {
+		return
+	}
+
+	for _, call := range h.returned(runFunction) {
+		starts := where(h.startsOf(call.release, call.until), func(e *execution) bool {
+			return !h.leavesOut(call, e)
+		})
+		hasStarted := slices.ContainsFunc(starts, func(e *execution) bool { return e.call == call })
+		hasFailure := call.hasNodeIn(consulexec.StateFailed) || call.hasNodeIn(consulexec.StateLost)
+		if !call.result.Done || hasFailure || h.wasInterrupted(call) || h.hasConcurrentCall(call) ||
+			c.except(!hasStarted,
+				"Without a service: A run that has succeeded stays so, unless a call has new nodes") ||
+			c.except(call.release == rollback,
+				"Without a service: A rollback judges here by the baselines of the run that it undoes.") {
+			continue
+		}
+
+		watched := where(starts, func(e *execution) bool { return h.provides(e.node, "web") })
+		wait := between(lastSuccess(call, starts, call.until), call.until)
+		dead := where(watched, func(e *execution) bool {
+			return h.hasDied(e, wait) && !c.except(h.newlyServes(e),
+				"Without a service: or if a role has moved: the node newly serves a service")
+		})
+		areFew := len(dead) < 2 || 4*len(dead) < len(watched)
+		c.require(areFew, "%v has no failed node, although the service has died after %v", call, dead)
+	}
+}
+
+func healthWaitListsOnlyUnverifiedNodes(c *checker, h *history) {
+	c.promises("EventHealthWait: In a run without a service, Nodes lists only the unverified nodes, " +
+		"and may be empty.")
+	if !h.limits.allServices {
+		return
+	}
+
+	// A batch shows that a wait has judged the nodes that had exited before it.
+	for _, b := range h.batches() {
+		for _, event := range b.call.events {
+			if event.Type != consulexec.EventHealthWait || event.at <= b.at ||
+				c.except(event.Err != nil,
+					"EventHealthWait: If any nodes are not passing their checks, Nodes lists those nodes") {
+				continue
+			}
+			verified := where(b.earlier, func(e *execution) bool {
+				return slices.Contains(event.Nodes, e.node) && e.call == b.call &&
+					b.call.hasReported(consulexec.EventExit, e.node, b.announcedAt) &&
+					!c.except(h.wasEver(e.node, unhealthy|drained, between(e.until, event.at)),
+						"Without a service: Such a node loses its verification")
+			})
+			c.require(len(verified) == 0, "%v waits for %v again after %v", b.call, verified, b)
+		}
+	}
+}
+
+func eachServiceKeepsItsFloor(c *checker, h *history) {
+	c.promises("Without a service: A batch leaves half of each service's nodes serving, rounded up, or " +
+		"four if that is less. A service of one node has no floor. If the sizes include 100%, neither " +
+		"has a service that is out nowhere.")
+	if !h.limits.allServices {
+		return
+	}
+
+	for _, b := range h.batches() {
+		if c.except(h.liftsFloors(b.call), `Without a service: WithMinAvailable("0") lifts these floors.`) {
+			continue
+		}
+		for _, service := range h.servicesIn(b) {
+			taken := h.takenFrom(b, service)
+			if c.except(len(taken) == 0,
+				"Without a service: A node costs only the watched services that serve there") {
+				continue
+			}
+			serving := h.mostServing(b, service) - len(taken)
+			floor := h.leastFloor(b, service)
+			c.require(serving >= floor, "%v has left %d nodes of %s, want %d", b, serving, service, floor)
+		}
+	}
+}
+
+// Without this promise, a library that halts at any damage would keep the one above.
+func onlyHeldNodesRemainAtFloor(c *checker, h *history) {
+	c.promises("Without a service: Held nodes wait while others go. If only they remain, the run waits " +
+		"and halts with ErrMinAvailable.")
+
+	for _, call := range h.returned(runFunction) {
+		if !h.limits.allServices || !call.failedWith(consulexec.ErrMinAvailable) {
+			continue
+		}
+
+		skipped := call.nodesIn(consulexec.StateSkipped)
+		free := where(skipped, func(node string) bool {
+			return len(h.servicesThatMayHold(call, node, lastDecisionOf(call))) == 0
+		})
+		c.require(len(free) < len(skipped), "%v has halted, but no floor holds any of %s", call, skipped)
+		if c.except(h.hasOrder(call),
+			"Without a service: If a floor holds the very next node, only nodes on which that service "+
+				"is out go ahead of it.") {
+			continue
+		}
+
+		up := where(free, func(node string) bool {
+			return !h.wasEver(node, unreachable|inMaintenance, call.period)
+		})
+		c.require(len(up) == 0, "%v has skipped %s, which no floor holds", call, up)
+	}
+}
+
+func heldNodesHaltWithTheirError(c *checker, h *history) {
+	c.promises("Without a service: If only held nodes remain, the run waits and halts with ErrMinAvailable.")
+
+	for _, call := range h.returned(runFunction) {
+		if !h.limits.allServices || !call.result.Done || !call.hasNodeIn(consulexec.StateSkipped) {
+			continue
+		}
+		failed := where(h.nodes(), func(node string) bool { return h.mayHaveFailed(call, node, call.until) })
+		if c.except(len(failed) >= h.limits.failureLimit(),
+			"The failure limit: A run halts when it reaches its failure limit") ||
+			c.except(h.writesOffNodeOf(call.release, call),
+				"Nodes that never come back: so a rollout needs a higher WithMaxFailures") {
+			continue
+		}
+		c.require(call.failedWith(consulexec.ErrMinAvailable), "%v has no such error", call)
+	}
+}
+
+func liftedFloorsObligeNoCall(c *checker, h *history) {
+	c.promises(`Without a service: A call with WithMinAvailable("0") and WithNodes obliges a later call ` +
+		"that has floors to repeat neither.")
+	if !h.liftsFloors(h.calls[0]) {
+		return
+	}
+
+	for _, call := range h.returned(runFunction) {
+		if h.hasFloors(call) && call.dropsSafeguard == 0 {
+			c.require(!errors.As(call.err, new(*consulexec.SafeguardError)), "%v was refused", call)
+		}
+	}
+}
+
+func batchHoldsAQuarterOfEachService(c *checker, h *history) {
+	c.promises("Without a service: A batch holds at most a quarter of the selected nodes that run a " +
+		"service, rounded up, whatever a node's own checks say. If the batch's size is a larger share of " +
+		"the selected nodes that are up and have not failed, it may hold that share, rounded down.")
+	if !h.limits.allServices {
+		return
+	}
+
+	for _, b := range h.batches() {
+		for _, service := range h.servicesIn(b) {
+			if running := h.runningIn(b, service); len(running) > 1 {
+				limit := h.mostOfService(b, service)
+				c.require(len(running) <= limit, "%v has more than %d nodes of %s", b, limit, service)
+			}
+		}
+	}
+}
+
+func keepsTheOrderGiven(c *checker, h *history) {
+	c.promises("Without a service: With WithNodes, the first node that does not fit ends the batch.")
+
+	for _, b := range h.batches() {
+		if !h.limits.allServices || !h.hasOrder(b.call) {
+			continue
+		}
+		soFar := between(b.call.from, b.at)
+		choice := h.choiceOf(b)
+
+		for _, e := range b.starts {
+			waiting := h.waitingBefore(b, e)
+			mayRepair := slices.ContainsFunc(waiting, func(next string) bool {
+				isOut := func(service string) bool { return h.mayBeOut(b.call, e.node, service, choice) }
+				return slices.ContainsFunc(h.servicesThatMayHold(b.call, next, choice), isOut)
+			})
+			if c.except(mayRepair,
+				"Without a service: If a floor holds the very next node, only nodes on which that "+
+					"service is out go ahead of it.") ||
+				c.except(h.wasEver(e.node, nodeOutOfService, soFar),
+					"Rollouts: nodes that are out of service go first") ||
+				c.except(h.previousOnNode(e) != nil, "Suspects: The suspect goes first") {
+				continue
+			}
+
+			overtaken := where(waiting, func(node string) bool {
+				mayBeDown := node == mistypedName || h.wasEver(node, unreachable, between(0, b.at)) ||
+					h.mayHaveFailed(b.call, node, b.at)
+				return !h.hasHadItsTurn(b, node) &&
+					!c.except(mayBeDown, "Every node has an outcome: A node that is down") &&
+					!c.except(h.wasEver(node, inMaintenance, soFar),
+						"Rollouts: nodes that are in maintenance go last")
+			})
+			c.require(len(overtaken) == 0, "%v has overtaken %s", e, overtaken)
+		}
 	}
 }
 
@@ -1372,7 +1618,7 @@ func rollbackReachesEveryChangedNode(c *checker, h *history) {
 	c.promises("WithRollbackOf: selects the nodes on which the run with the given ID started its command")
 
 	// A rollback uses the same WithMaxNodes as its deploy, so only the extra nodes can lack room.
-	mayLackRoom := h.limits.maxNodes > 0 && len(where(allNodes, h.hasRunDeploy)) > h.limits.maxNodes
+	mayLackRoom := h.limits.maxNodes > 0 && len(where(h.nodes(), h.hasRunDeploy)) > h.limits.maxNodes
 
 	for _, call := range h.successes() {
 		if call.release != rollback {

@@ -6,8 +6,9 @@
 // promise is then checked against that history. Read the files in this order:
 //
 //   - promises_test.go has the promises, and history_test.go the facts that they go by.
-//   - options_test.go and faults_test.go have the tables from which a trial takes its rows. A new option or
-//     fault is one more row there.
+//     services_test.go has those about each service of a run that names none.
+//   - options_test.go, faults_test.go and fleets_test.go have the tables from which a trial takes its rows. A
+//     new option or fault is one more row there.
 //   - trials_test.go crosses the tables, and corners_test.go adds mixes that chance would rarely find.
 //   - cluster_test.go plays the nodes, calls_test.go the callers, and network_test.go what is between them.
 //
@@ -95,11 +96,11 @@ func chooseTrials(t *testing.T) []trial {
 	g := newGenerator(*seed)
 	switch {
 	case testing.Short(), testenv.HasRaceDetector():
-		return g.sample(250)
+		return append(g.sample(250), g.sampleFleets(40)...)
 	case testenv.IsLong():
-		return g.crossAll(t)
+		return append(g.crossAll(t), g.sampleFleets(1000)...)
 	default:
-		return g.sample(1000)
+		return append(g.sample(1000), g.sampleFleets(160)...)
 	}
 }
 

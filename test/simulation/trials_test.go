@@ -31,6 +31,7 @@ type trial struct {
 	isSlow      bool // the command on web-2 outlasts the time of recovery
 	agent       agent
 	condition   fault
+	fleet       fleet
 
 	fault, secondFault     fault
 	faultAt, secondFaultAt moment
@@ -52,6 +53,7 @@ var crossedDimensions = []dimension{
 }
 
 var dimensions = slices.Concat(crossedDimensions, []dimension{
+	newDimension("fleet", 0, fleets, func(tr *trial) *fleet { return &tr.fleet }), // see sampleFleets
 	newDimension("interrupt-at", 100, moments, func(tr *trial) *moment { return &tr.interruptAt }),
 	newDimension("fault", 100, faults, func(tr *trial) *fault { return &tr.fault }),
 	newDimension("at", 100, moments, func(tr *trial) *moment { return &tr.faultAt }),
@@ -131,6 +133,12 @@ func (tr trial) validate() error {
 		return errors.New("a later option needs a workload with an ID")
 	case tr.limits.allServices && tr.selection.byService:
 		return errors.New("a wait for all services needs a selection without a service")
+	case tr.fleet.isMixed() && (!tr.limits.allServices || tr.limits.extraNodes > 0):
+		return errors.New("a mixed fleet needs a wait for all services, without extra nodes")
+	case tr.fleet.isMixed() && tr.selection.byServiceID:
+		return errors.New("a mixed fleet needs a selection without service IDs")
+	case tr.selection.of(&call{number: 1}).liftsFloors && !tr.hasFloors(&call{number: 2}):
+		return errors.New("a selection that lifts the floors needs limits that give each service one")
 	case tr.limits.extraNodes > 0 && slices.Contains(tr.selectedBy(&call{}), "stage"):
 		return errors.New("extra nodes need a selection without the staging nodes")
 	}
@@ -168,6 +176,31 @@ func (g *generator) sample(size int) []trial {
 		if chosen, isValid := g.complete(g.faults[i%len(g.faults)], nil); isValid {
 			trials = append(trials, chosen.trial())
 		}
+	}
+	return trials
+}
+
+// sampleFleets returns trials that take the mixed fleets in turn. Half of them have no fault, because a
+// damaged fleet is trouble enough.
+func (g *generator) sampleFleets(size int) []trial {
+	fleetRows := slices.Sorted(maps.Keys(fleets))
+	limits := where(slices.Sorted(maps.Keys(limitRows)), func(row string) bool {
+		return limitRows[row].allServices && limitRows[row].extraNodes == 0
+	})
+
+	var trials []trial
+	for i := range size {
+		given := choice{"fleet": fleetRows[i%len(fleetRows)], "limits": limits[g.random.IntN(len(limits))]}
+		chosen, isValid := g.complete(given, nil)
+		if !isValid {
+			continue
+		}
+		if g.random.IntN(2) == 0 {
+			for _, name := range []string{"fault", "at", "second-fault", "second-at"} {
+				delete(chosen, name)
+			}
+		}
+		trials = append(trials, chosen.trial())
 	}
 	return trials
 }

@@ -1,0 +1,153 @@
+package simulation
+
+import (
+	"fmt"
+	"maps"
+	"math/rand/v2"
+	"slices"
+	"strings"
+)
+
+// This file has the mixed fleets, for runs that name no service.
+
+// A fleet adds nodes and services to those of cluster_test.go, and has some damage from the start.
+// Faults and releases still harm only the service web.
+type fleet struct {
+	services map[string][]string // by node; any node of largeProduction may occur
+	dead     map[string][]string // the services that are critical, by node
+	diskFull []string            // the nodes with a critical check of their own, which any command repairs
+	down     []string
+
+	isRepaired bool // any command brings the dead services of its node back
+}
+
+// servers is the service of Consul's servers. A node that has it is one.
+const servers = "consul"
+
+var fleets = withRandomFleets(map[string]fleet{
+	"intact":             {services: quorums},
+	"dead member":        {services: quorums, dead: map[string][]string{"web-7": {"zk"}}},
+	"member is repaired": {services: quorums, dead: map[string][]string{"web-7": {"zk"}}, isRepaired: true},
+	"member is down":     {services: quorums, down: []string{"web-7"}},
+	"server is down":     {services: quorums, down: []string{"web-9"}},
+	"full disks":         {services: quorums, diskFull: []string{"web-5", "web-6", "web-7"}},
+	"two servers":        {services: map[string][]string{"web-5": {servers}}},
+	"dead partner": {
+		services: map[string][]string{"web-1": {"sql"}, "web-5": {"sql"}},
+		dead:     map[string][]string{"web-5": {"sql"}},
+	},
+	"half of a large service is dead": {
+		services: map[string][]string{
+			"web-5": {"web"}, "web-6": {"web"}, "web-7": {"web"}, "web-8": {"web"}, "web-9": {"web"},
+		},
+		dead: map[string][]string{
+			"web-5": {"web"}, "web-6": {"web"}, "web-7": {"web"}, "web-8": {"web"}, "web-9": {"web"},
+		},
+	},
+})
+
+// quorums has a pair, and three each of zk and of Consul's servers, which include web-4.
+var quorums = map[string][]string{
+	"web-1": {"sql"},
+	"web-2": {"sql"},
+	"web-5": {"zk"},
+	"web-6": {"zk"},
+	"web-7": {"zk"},
+	"web-8": {servers},
+	"web-9": {servers},
+}
+
+// withRandomFleets adds random rows to a table. They are the same in each run of the tests.
+func withRandomFleets(table map[string]fleet) map[string]fleet {
+	for i := range uint64(30) {
+		table[fmt.Sprint("random ", i)] = randomFleet(rand.New(rand.NewPCG(i, 0)))
+	}
+	return table
+}
+
+func randomFleet(random *rand.Rand) fleet {
+	f := fleet{
+		services:   make(map[string][]string),
+		dead:       make(map[string][]string),
+		isRepaired: random.IntN(2) == 0,
+	}
+	choose := func(nodes []string, n int) []string {
+		var chosen []string
+		for _, i := range random.Perm(len(nodes))[:n] {
+			chosen = append(chosen, nodes[i])
+		}
+		return chosen
+	}
+
+	for _, service := range []string{"sql", "zk", "cache"} {
+		for _, node := range choose(largeProduction, 1+random.IntN(7)) {
+			f.services[node] = append(f.services[node], service)
+			if random.IntN(10) == 0 {
+				f.dead[node] = append(f.dead[node], service)
+			}
+		}
+	}
+	further := largeProduction[len(production):]
+	for _, node := range choose(further, 2*random.IntN(3)) {
+		f.services[node] = append(f.services[node], servers)
+	}
+
+	for _, node := range slices.Sorted(maps.Keys(f.services)) {
+		switch random.IntN(16) {
+		case 0:
+			f.down = append(f.down, node)
+		case 1, 2:
+			f.diskFull = append(f.diskFull, node)
+		}
+	}
+	return f
+}
+
+func (f fleet) isMixed() bool { return f.services != nil }
+
+// damage gives the nodes the problems that they have from the start.
+func (f fleet) damage(c *cluster) {
+	onNodes(agentDown, permanently, f.down...)(c)
+	onNodes(diskFull, permanently, f.diskFull...)(c)
+	for _, node := range slices.Sorted(maps.Keys(f.dead)) {
+		for _, service := range f.dead[node] {
+			c.beginProblem(problem{node: node, kind: deadService, service: service}, permanently)
+		}
+	}
+}
+
+// nodes returns all nodes of a trial, except for limits.extraNodes.
+func (tr trial) nodes() []string {
+	nodes := slices.Clone(commonNodes)
+	for _, node := range largeProduction[len(production):] {
+		if tr.fleet.services[node] != nil {
+			nodes = append(nodes, node)
+		}
+	}
+	return nodes
+}
+
+// servicesOf returns the services that a node has if nothing is wrong with it.
+func (tr trial) servicesOf(node string) []string {
+	var services []string
+	if slices.Contains(webNodes, node) || strings.HasPrefix(node, "stage-") {
+		services = append(services, "web")
+	}
+	if node == "web-4" {
+		services = append(services, servers)
+	}
+	return append(services, tr.fleet.services[node]...)
+}
+
+func (tr trial) provides(node, service string) bool {
+	return slices.Contains(tr.servicesOf(node), service)
+}
+
+// providersOf returns the nodes that have a service if nothing is wrong with them.
+func (tr trial) providersOf(service string) []string {
+	nodes := tr.nodes()
+	for i := range tr.limits.extraNodes {
+		nodes = append(nodes, extraNode(i))
+	}
+	return where(nodes, func(node string) bool { return tr.provides(node, service) })
+}
