@@ -376,10 +376,23 @@ func (h *history) downtimeOf(node string) time.Duration {
 
 // wasUnlisted reports whether the catalog may have lacked a node or its service when a run chose its nodes.
 func (h *history) wasUnlisted(node string, reason problemKind, c *call) bool {
-	if starts := h.startsOf(c.release, c.until); len(starts) > 0 {
+	hasSameSelectors := func(e *execution) bool { return h.selection.isSameIn(e.call, c) }
+	if starts := where(h.startsOf(c.release, c.until), hasSameSelectors); len(starts) > 0 {
 		c = starts[0].call // later calls expect the nodes of this one
 	}
-	return !h.selection.byName && h.wasEver(node, reason, between(c.from, c.targets().at))
+	return !h.hasNames(c) && h.wasEver(node, reason, between(c.from, c.targets().at))
+}
+
+// missesNodeOfFirstCall reports whether a call with other selectors than the first may not have found a node
+// in the catalog that the first has selected, and that has not started.
+func (h *history) missesNodeOfFirstCall(c *call) bool {
+	first := h.calls[0]
+	if c.release != first.release || h.selection.isSameIn(first, c) {
+		return false
+	}
+	return slices.ContainsFunc(h.selectedBy(first), func(node string) bool {
+		return h.executionOf(c.release, node) == nil && h.wasUnlisted(node, left, c)
+	})
 }
 
 // excludesUnknownName reports whether a call was refused for excluding a node that had left the catalog.
@@ -827,7 +840,19 @@ func (h *history) hasPassedWait(e *execution, within period) bool {
 
 // beforeBatch returns the period in which the call has read the baseline of the node.
 func (e *execution) beforeBatch() period {
-	return between(min(e.writtenAt, e.call.gateAskedAt(e.node))-pollTime-3*e.call.latency, e.from)
+	chosenAt := min(e.announcedAt(), e.writtenAt, e.call.gateAskedAt(e.node))
+	return between(chosenAt-pollTime-3*e.call.latency, e.from)
+}
+
+// announcedAt returns when the call has reported the batch of e, or never. A node that misses its event may
+// get another job much later.
+func (e *execution) announcedAt() instant {
+	for _, event := range slices.Backward(e.call.events) {
+		if event.Type == consulexec.EventBatch && event.at <= e.from && slices.Contains(event.Nodes, e.node) {
+			return event.at
+		}
+	}
+	return never
 }
 
 // hadPassingService reports whether the service was certainly passing on the node before its batch.

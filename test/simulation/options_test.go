@@ -142,6 +142,11 @@ func (s selection) of(c *call) selection {
 	return s
 }
 
+// isSameIn reports whether two calls of a run have the same selectors.
+func (s selection) isSameIn(a, b *call) bool {
+	return s.first == nil || (a.number == 1) == (b.number == 1)
+}
+
 // knowsNodes reports whether a run knows which nodes to expect.
 func (s selection) knowsNodes() bool { return s.byName || !s.noDiscovery }
 
@@ -305,8 +310,8 @@ func (tr trial) liftsFloors(c *call) bool {
 // hasFloors reports whether each service has a floor in a call.
 func (tr trial) hasFloors(c *call) bool { return tr.limits.allServices && !tr.liftsFloors(c) }
 
-// hasOrder reports whether a call has WithNodes. No row has a list that is too long to be an order.
-func (tr trial) hasOrder(c *call) bool {
+// hasNames reports whether a call has WithNodes. Each such list is short enough to be an order.
+func (tr trial) hasNames(c *call) bool {
 	return c.release != rollback && (tr.selection.byName || c.number == 1 && tr.selection.first != nil)
 }
 

@@ -1137,7 +1137,7 @@ func onlyHeldNodesRemainAtFloor(c *checker, h *history) {
 			return len(h.servicesThatMayHold(call, node, lastDecisionOf(call))) == 0
 		})
 		c.require(len(free) < len(skipped), "%v has halted, but no floor holds any of %s", call, skipped)
-		if c.except(h.hasOrder(call),
+		if c.except(h.hasNames(call),
 			"Without a service: If a floor holds the very next node, only nodes on which that service "+
 				"is out go ahead of it.") {
 			continue
@@ -1204,7 +1204,7 @@ func keepsTheOrderGiven(c *checker, h *history) {
 	c.promises("Without a service: With WithNodes, the first node that does not fit ends the batch.")
 
 	for _, b := range h.batches() {
-		if !h.limits.allServices || !h.hasOrder(b.call) {
+		if !h.limits.allServices || !h.hasNames(b.call) {
 			continue
 		}
 		soFar := between(b.call.from, b.at)
@@ -1386,6 +1386,8 @@ func statusAgreesWithCall(c *checker, h *history) {
 			c.except(hasOtherSelectors,
 				"Nodes that never come back: WithoutDown drops the node if the call uses the same "+
 					"selectors") ||
+			c.except(h.missesNodeOfFirstCall(call),
+				"Every node has an outcome: cannot report a node that is missing from the catalog") ||
 			c.except(h.mayHaveLeftSessionAt(s.at),
 				"Status: the status normally shows the crash within 30 seconds") ||
 			c.except(hasWrittenOff,

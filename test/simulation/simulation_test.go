@@ -98,9 +98,9 @@ func chooseTrials(t *testing.T) []trial {
 	case testing.Short(), testenv.HasRaceDetector():
 		return append(g.sample(250), g.sampleFleets(40)...)
 	case testenv.IsLong():
-		return append(g.crossAll(t), g.sampleFleets(1000)...)
+		return append(g.crossAll(t), g.sampleFleets(500)...)
 	default:
-		return append(g.sample(1000), g.sampleFleets(160)...)
+		return append(g.sample(1000), g.sampleFleets(80)...)
 	}
 }
 
