@@ -256,7 +256,7 @@ func (h *history) waitingBefore(b *batch, e *execution) []string {
 
 // hasHadItsTurn reports whether a node was in a batch of the run, up to b. It may have missed its job.
 func (h *history) hasHadItsTurn(b *batch, node string) bool {
-	reportedBy := b.at
+	reportedBy := b.starts[0].from
 	if b.call.hasBlocked {
 		reportedBy += blockedTime
 	}
