@@ -528,7 +528,9 @@ func (h *history) hadUnhealthyNode(c *call) bool {
 		if p.kind == deadService || p.kind == diskFull {
 			return false // the former is not watched, and the command repairs the latter
 		}
-		isToRepair := p.isFromRelease && c.release != firstRelease && p.from < c.from
+		repair := h.executionOf(c.release, p.node)
+		followsRepair := repair != nil && repair.until <= p.from
+		isToRepair := p.isFromRelease && c.release != firstRelease && p.from < c.from && !followsRepair
 		return p.from <= c.until && !isToRepair
 	})
 }
