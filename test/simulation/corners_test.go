@@ -105,6 +105,7 @@ var corners = []string{
 
 	// Services die after their first wait: early enough for a later wait, or only for the last.
 	"limits=all services in turn, selection=regexp, release=dies later everywhere",
+	"limits=all services in turn, selection=regexp, release=leaves later everywhere, fleet=intact",
 	"limits=all services in turn, selection=regexp, exclusion=servers, release=leaves later everywhere, " +
 		"fleet=intact",
 	"limits=all services in turn, selection=regexp, exclusion=servers, release=leaves later everywhere, " +
