@@ -255,6 +255,18 @@ func TestFloorAndGate(t *testing.T) {
 
 		f.patch("patch", allAtOnce, drainsFirst).mustSucceed().checkBatches("n1 n2 n3")
 	})
+	runOnLayout(t, "the gate is not asked on an old answer", "db db", func(_ *testing.T, f *fleet) {
+		drains := gateThat(func(next []string) { f.SetHealth(next[0], "db-0", api.HealthMaint) })
+		blocks := consulexec.OnEvent(func(event consulexec.Event) {
+			if event.Type == consulexec.EventTargets {
+				killsDB(f, "n2")
+				time.Sleep(time.Minute)
+			}
+		})
+		f.on("v1", repairsDB.script())
+
+		f.patch("patch", oneByOne, drains, blocks).mustSucceed().checkBatches("n2 | n1")
+	})
 	runOnLayout(t, "the floor withdraws an approved batch", "- db db", func(_ *testing.T, f *fleet) {
 		partnerDies := gateThat(func(next []string) {
 			if next[0] == "n2" {
