@@ -122,8 +122,8 @@ func (calls acceptedCalls) newest() acceptedCall {
 	return binding[0]
 }
 
-// toRepeat returns the call whose options continue the run. That is the newest one, unless it lifted the
-// floors for a few nodes of a larger selection.
+// toRepeat returns the call whose options continue the run. That is the newest one that has floors, if
+// there is one, because a call that lifts them is meant for a few nodes of a larger selection.
 func (calls acceptedCalls) toRepeat() acceptedCall {
 	for _, call := range calls.binding() {
 		if !call.liftsFloors() {

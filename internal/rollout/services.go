@@ -44,7 +44,7 @@ func (n Need) isMetBy(current checks.Services) bool {
 type Services struct {
 	Needs []Need // one for each service, watched or not; never modified in place
 
-	// IsAtGate is true once a gate has been asked about the node, in any call. The gate may have
+	// IsAtGate is true once a gate was about to be asked about the node, in any call. The gate may have
 	// drained services, which have to come back, so no later answer lowers a need.
 	IsAtGate bool
 

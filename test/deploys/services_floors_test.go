@@ -7,6 +7,7 @@ import (
 	"net/http"
 	"slices"
 	"strings"
+	"sync/atomic"
 	"testing"
 	"time"
 
@@ -275,6 +276,27 @@ func TestFloorAndGate(t *testing.T) {
 		})
 
 		f.patch("patch", oneByOne, partnerDies).mustBeHeld("can't spare n2").checkBatches("n1 | n3")
+	})
+}
+
+func TestGateIsAskedAlthoughEachPollOfASlowConsulChangesTheBatch(t *testing.T) {
+	t.Parallel()
+	withFleet(t, 4, func(_ *testing.T, f *fleet) {
+		var numPolls atomic.Int32
+		flapsSlowly := func(w http.ResponseWriter, r *http.Request, next http.Handler) {
+			if strings.HasPrefix(r.URL.Path, "/v1/health/service/") {
+				turn := numPolls.Add(1) % 2
+				f.SetHealth(f.names[turn], service, api.HealthCritical) // so that the node goes first
+				f.SetHealth(f.names[1-turn], service, api.HealthPassing)
+			} else {
+				time.Sleep(3 * time.Second)
+			}
+			next.ServeHTTP(w, r)
+		}
+		f.Fault(exectest.Fault{Do: flapsSlowly})
+		declined := errors.New("declined")
+
+		f.deploy("v1", gate(0, declined)).checkErrorSays("declined")
 	})
 }
 
