@@ -111,7 +111,7 @@ func entriesOfBystander(resident *resident, isUnended bool) []entry {
 func (m *member) entries(resident *resident, willSucceed bool) []entry {
 	entries := make([]entry, len(resident.listings))
 	for i, l := range resident.listings {
-		entries[i] = entry{listing: l, isAwaited: l.key == serversKey}
+		entries[i] = entry{listing: l, mayHold: l.key == serversKey}
 	}
 
 	isOwed := m.owesServices()
@@ -122,11 +122,11 @@ func (m *member) entries(resident *resident, willSucceed bool) []entry {
 
 		i := indexOfService(resident.listings, need.key())
 		if i >= 0 {
-			entries[i].isAwaited = true
+			entries[i].mayHold = true
 			entries[i].isOwed = isOwed
 		} else if isOwed {
 			gone := listing{key: need.key(), name: need.Name, outage: Deregistered}
-			entries = append(entries, entry{listing: gone, isAwaited: true, isOwed: true})
+			entries = append(entries, entry{listing: gone, mayHold: true, isOwed: true})
 		}
 	}
 

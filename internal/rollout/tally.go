@@ -46,8 +46,8 @@ func (t *tally) service(key checks.ServiceKey, name string) *serviceTally {
 // An entry is a listing, together with what the run knows about it.
 type entry struct {
 	listing
-	isAwaited bool // the node is not healthy after the command unless the service serves
-	isOwed    bool // that remains so even if the service is out before the node's batch
+	mayHold   bool // the floor of the service may hold the node, if the service serves there
+	isOwed    bool // the node's wait insists on the service, even if it is out before the node's batch
 	isDrained bool // the service does not serve, but the gate has approved the node's batch
 
 	isExpectedBack bool // the node's rollback is meant to repair the service, but its wait does not insist
@@ -91,7 +91,7 @@ func (t *tally) add(node string, entries []entry, countsForQuotas bool) *share {
 			}
 		default:
 			s.floor.serving = append(s.floor.serving, node)
-			if e.isAwaited {
+			if e.mayHold {
 				sh.costs = append(sh.costs, s)
 			}
 		}
