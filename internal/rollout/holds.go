@@ -24,7 +24,7 @@ type serviceFloor struct {
 	inBatch int // how many of the serving nodes the batch holds
 
 	isSet          bool // the run has floors
-	yieldsIfIntact bool // the sizes of the batches include 100%
+	yieldsIfIntact bool // 100% is the only size of the batches
 }
 
 func (f *serviceFloor) addOut(node string, outage Outage) {
@@ -72,7 +72,8 @@ func (f *serviceFloor) reserves(n int) []string {
 
 // setFloors gives the services their floors, once all nodes are counted.
 func (t *tally) setFloors(sizes []Size) {
-	asksForAll := slices.Contains(sizes, Size{N: 100, Percent: true})
+	// An emergency rollback may need all members of a service at once.
+	asksForAll := slices.Equal(sizes, []Size{{N: 100, Percent: true}})
 	for _, s := range t.services {
 		s.floor.isSet = true
 		s.floor.yieldsIfIntact = asksForAll
