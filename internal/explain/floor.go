@@ -94,7 +94,7 @@ func describeHold(hold rollout.Hold) string {
 	describe := func(n rollout.OutNode) string { return fmt.Sprintf("%v on %s", n.Outage, n.Name) }
 	out := listed(hold.Out, describe)
 	if hold.NumMissing > 0 {
-		out = append(out, "a third server is missing")
+		out = append(out, "a server counts as missing, as their number is even")
 	}
 	return fmt.Sprintf("service %s can't spare %s, because it serves on only %d of %d nodes (%s)",
 		hold.Service, JoinNames(hold.Held), hold.NumServing, hold.NumNodes, JoinNames(out))

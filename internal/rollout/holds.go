@@ -79,8 +79,8 @@ func (t *tally) setFloors(sizes []Size) {
 		s.floor.yieldsIfIntact = asksForAll
 	}
 
-	// Autopilot removes a dead server within seconds, after which the two others would look intact.
-	if servers := t.services[serversKey]; servers != nil && servers.floor.total() == 2 {
+	// Autopilot removes a dead server within seconds, after which the others would look intact.
+	if servers := t.services[serversKey]; servers != nil && servers.floor.total()%2 == 0 {
 		servers.floor.numMissing = 1
 	}
 }
