@@ -100,12 +100,6 @@ func (sh *share) heldBy() []*serviceTally {
 	return holding
 }
 
-// lacksAnyOf reports whether one of the services is out on the node.
-func (sh *share) lacksAnyOf(services []*serviceTally) bool {
-	isAmongThem := func(s *serviceTally) bool { return slices.Contains(services, s) }
-	return sh != nil && slices.ContainsFunc(sh.lacks, isAmongThem)
-}
-
 // markStuck sets candidate.isStuck.
 func markStuck(candidates []candidate) {
 	mayRecover := make(map[*serviceTally]bool)

@@ -59,9 +59,8 @@ type share struct {
 	quotas  []*serviceQuota // those for which the node counts
 	cohorts []*cohort
 
-	costs    []*serviceTally // the watched services that serve there
-	lacks    []*serviceTally // the services that are out there
-	restores []*serviceTally // those of lacks that serve after a success
+	costs    []*serviceTally // the services that serve there, and whose floors may hold the node
+	restores []*serviceTally // the services that are out there, but serve after a success
 }
 
 // add counts the services of a node, and returns its share. Only a node that is selected and up counts
@@ -85,7 +84,6 @@ func (t *tally) add(node string, entries []entry, countsForQuotas bool) *share {
 			s.floor.numDrained++
 		case e.isOut():
 			s.floor.addOut(node, e.outage)
-			sh.lacks = append(sh.lacks, s)
 			if e.runs || e.isOwed || e.isExpectedBack {
 				sh.restores = append(sh.restores, s)
 			}
