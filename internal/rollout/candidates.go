@@ -138,6 +138,10 @@ func (m *member) entries(resident *resident, willSucceed bool) []entry {
 		e := &entries[i]
 		e.isExpectedBack = e.isOut() && isToBeRolledBack && old.needFor(e.key).isWatched()
 
+		// A rollback does not watch a service that was out before its run, but the node may since have
+		// become the one that keeps the service up. A service that the run added holds nothing.
+		e.mayHold = e.mayHold || (old != nil && old.lists(e.key))
+
 		switch {
 		case m.HasFailed():
 			e.outage = Failed

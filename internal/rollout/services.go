@@ -69,6 +69,11 @@ func (s Services) watches(name string) bool {
 	return s.needFor(checks.ServiceKeyOf(name)).isWatched()
 }
 
+// lists reports whether the node had a service, watched or not.
+func (s Services) lists(key checks.ServiceKey) bool {
+	return s.needFor(key).Name != ""
+}
+
 // needFor returns the need for a service, or the zero value.
 func (s Services) needFor(key checks.ServiceKey) Need {
 	for _, need := range s.Needs {
