@@ -150,6 +150,18 @@ func (p *Predecessor) ServicesForRollback(name string) *rollout.Services {
 	return &services
 }
 
+// UnverifiedServices returns the value for [rollout.Selection.Unverified] in a rollback of the run.
+func (p *Predecessor) UnverifiedServices() map[string]rollout.Services {
+	baselines := make(map[string]rollout.Services)
+	for _, n := range p.Acked {
+		services := p.ServicesForRollback(n.Name)
+		if services != nil && (!services.IsVerified || p.HealthOf(n).Kind == nodes.Unhealthy) {
+			baselines[n.Name] = *services
+		}
+	}
+	return baselines
+}
+
 // What the run means for its deploy group.
 
 // run returns what package deploygroup needs to know about the run. It returns nil if p is nil.

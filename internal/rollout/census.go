@@ -46,8 +46,8 @@ func indexOfService(listings []listing, key checks.ServiceKey) int {
 	return slices.IndexFunc(listings, func(l listing) bool { return l.key == key })
 }
 
-// A census lists the services of all nodes that had an agent in any answer, selected or not, and of those
-// that the run has started.
+// A census lists the services of all nodes that had an agent in any answer, selected or not, of those
+// that the run has started, and of those in Selection.Unverified.
 type census struct {
 	residents []*resident // in a stable order
 	byNode    map[checks.Key]*resident
@@ -69,6 +69,8 @@ type resident struct {
 
 	// isInDoubt is true if a service that listings lacks, or has as out, may be serving by now.
 	isInDoubt bool
+
+	ifGone Services // see census.expectIfGone
 }
 
 func newCensus() *census {
@@ -125,6 +127,11 @@ func (r *resident) update(answer checks.Snapshot) {
 	for _, was := range earlier {
 		if was.isOut() && was.key != serversKey {
 			r.keepOut(was)
+		}
+	}
+	if !health.HasAgent() {
+		for _, need := range r.ifGone.Needs {
+			r.keepOut(listing{key: need.key(), name: need.Name, outage: Deregistered})
 		}
 	}
 	r.isInDoubt = r.isInDoubt && health.HasAgent()
@@ -188,6 +195,12 @@ func (c *census) expect(name string, baseline Services) {
 			r.keepOut(listing{key: need.key(), name: need.Name})
 		}
 	}
+}
+
+// expectIfGone records that all services of a baseline are out if an answer lacks the node. Call it before
+// the first update.
+func (c *census) expectIfGone(name string, baseline Services) {
+	c.add(name).ifGone = baseline
 }
 
 // names returns the names of the nodes that match.

@@ -138,6 +138,14 @@ func (e earlierRuns) servicesOf(name string) *rollout.Services {
 	return e.rolledBack.ServicesForRollback(name)
 }
 
+// unverified returns the value for [rollout.Selection.Unverified].
+func (e earlierRuns) unverified() map[string]rollout.Services {
+	if e.rolledBack == nil || !e.cfg.WatchesServices() {
+		return nil
+	}
+	return e.rolledBack.UnverifiedServices()
+}
+
 // suspectProviders returns the suspects that the floor treats as nodes of the service, even if they
 // have lost the service.
 func (e earlierRuns) suspectProviders(agents catalog.Agents) []string {
