@@ -16,31 +16,71 @@ func MissingSafeguards(cfg *settings.Settings, id string, leftOut []optionname.V
 		return "this call leaves out a safeguard of an earlier one"
 	}
 
+	// Repeating the names, or adding to them, would lift the floors of all those nodes.
+	if cfg.WatchesServices() && cfg.LiftsFloor() && slices.ContainsFunc(leftOut, isListOfNodes) {
+		advice := cfg.Style.Text("remove %s too, or it would lift the floors of all other nodes",
+			"WithMinAvailable")
+		return describeOmission(cfg, id, leftOut, advice+repeatOthers(cfg, leftOut))
+	}
+
+	advice := "repeat that " + optionNoun(cfg)
+	if len(leftOut) > 1 {
+		advice = "repeat those " + optionNoun(cfg) + "s"
+	}
+	if more := wayOn(cfg, leftOut); more != "" {
+		advice += "; " + more
+	}
+	return describeOmission(cfg, id, leftOut, advice)
+}
+
+// MissingSelector is like [MissingSafeguards], if leftOut has the names for which an earlier call lifted
+// the floors, and any selector could replace them.
+func MissingSelector(cfg *settings.Settings, id string, leftOut []optionname.Value) string {
+	advice := "give the original selection, or " + cfg.Style.Option("WithNodeRegexp", ".") + " for every node"
+	return describeOmission(cfg, id, leftOut, advice+repeatOthers(cfg, leftOut))
+}
+
+// describeOmission returns the message of [MissingSafeguards] with the given advice.
+func describeOmission(cfg *settings.Settings, id string, leftOut []optionname.Value, advice string) string {
 	run := "the run"
 	if id != "" {
 		run = fmt.Sprintf("run %q", id)
 	}
 
-	noun := "option"
 	options := strings.Join(listed(leftOut, optionname.Value.String), ", ")
 	if !cfg.Style.IsGo() {
-		noun = "flag"
 		options = strings.Join(listed(leftOut, cfg.Style), " ")
 	}
 
-	advice := "repeat that " + noun
-	if len(leftOut) > 1 {
-		advice = "repeat those " + noun + "s"
-	}
-	if more := wayOn(cfg, leftOut); more != "" {
-		advice += "; " + more
-	}
 	if id == cfg.ID && leavesGroup(cfg, leftOut) {
 		advice = "give each group its own ID, or to continue in that group, " + advice
 	}
 
 	text := fmt.Sprintf("%s was called with %s, which this call leaves out: %s", run, options, advice)
 	return Printable(text)
+}
+
+func optionNoun(cfg *settings.Settings) string {
+	if cfg.Style.IsGo() {
+		return "option"
+	}
+	return "flag"
+}
+
+func isListOfNodes(option optionname.Value) bool { return option.Name == "WithNodes" }
+
+// repeatOthers returns a clause that says to repeat all of leftOut but WithNodes, or "" if there is no more.
+func repeatOthers(cfg *settings.Settings, leftOut []optionname.Value) string {
+	var others []string
+	for _, option := range leftOut {
+		if !isListOfNodes(option) {
+			others = append(others, cfg.Style.Option(option.Name))
+		}
+	}
+	if others == nil {
+		return ""
+	}
+	return "; repeat " + strings.Join(others, ", ")
 }
 
 // wayOn returns further advice for a call that omits the safeguards in leftOut, or "" if there is

@@ -170,6 +170,7 @@ func (calls acceptedCalls) options() []Option {
 //
 // Lifting the floors restrains nothing, so a later call may omit that. The names then go with it, because
 // they say on which nodes the floors were lifted: the call for the rest of the fleet has floors instead.
+// But see needSelectorIn.
 func (c acceptedCall) safeguardsFor(given []Option) []Option {
 	if !c.liftsFloors() || hasOption(given, "WithMinAvailable") {
 		return c.Options
@@ -180,6 +181,23 @@ func (c acceptedCall) safeguardsFor(given []Option) []Option {
 // missingIn returns the safeguards that a call with the given options must use, but omits. Each has its
 // newest value.
 func (calls acceptedCalls) missingIn(given []Option) []Option {
+	missing := calls.omittedIn(given)
+	if calls.needSelectorIn(given) {
+		return slices.Concat(only(calls.options(), []string{"WithNodes"}), missing)
+	}
+	return missing
+}
+
+// needSelectorIn reports whether a call with the given options omits the names of a call that lifted the
+// floors, and nothing else would keep it from selecting the whole datacenter. The record does not know the
+// run's original selection if the first call halted before it started a node.
+func (calls acceptedCalls) needSelectorIn(given []Option) bool {
+	isRestrained := len(only(slices.Concat(given, calls.omittedIn(given)), selectors)) > 0
+	return !isRestrained && hasOption(calls.options(), "WithNodes")
+}
+
+// omittedIn is like missingIn, but ignores needSelectorIn.
+func (calls acceptedCalls) omittedIn(given []Option) []Option {
 	var needed []Option
 	for _, call := range calls.binding() {
 		needed = append(needed, without(call.safeguardsFor(given), needed)...)
