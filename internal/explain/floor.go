@@ -2,9 +2,7 @@ package explain
 
 import (
 	"fmt"
-	"slices"
 
-	"github.com/consulexec/consulexec/internal/optionname"
 	"github.com/consulexec/consulexec/internal/rollout"
 	"github.com/consulexec/consulexec/internal/settings"
 )
@@ -68,38 +66,4 @@ func howToRemove(cfg *settings.Settings) string {
 		return advice + "its datacenter"
 	}
 	return advice + fmt.Sprintf("datacenter %q", cfg.Datacenter)
-}
-
-// describeHolds is like describeShortage, for a run that watches all services. It advises lifting the
-// floors only together with the names of the held nodes, because in a whole fleet that would also take
-// every damaged quorum down.
-func describeHolds(cfg *settings.Settings, shortage *rollout.Shortage) string {
-	advice := "repair what is out, and deregister only what is gone permanently"
-	if slices.ContainsFunc(shortage.Holds, hasFailedNode) {
-		advice += cfg.Style.Text("; if a failed node still serves, add it to %s", "WithoutNodes")
-	}
-
-	held := cfg.Style.Option("WithNodes", optionname.Names(shortage.Held))
-	if cfg.Names != nil {
-		held += " as the only list of nodes," // lists add up
-	}
-	advice += fmt.Sprintf("; otherwise accept an outage, and take just the held nodes with %s and %s",
-		held, cfg.Style.Option("WithMinAvailable", "0"))
-
-	holds := joinFirst(listed(shortage.Holds, describeHold), MaxListedServices, "; ")
-	return describeHalt(shortage) + ": " + holds + ": " + advice
-}
-
-func describeHold(hold rollout.Hold) string {
-	describe := func(n rollout.OutNode) string { return fmt.Sprintf("%v on %s", n.Outage, n.Name) }
-	out := listed(hold.Out, describe)
-	if hold.NumMissing > 0 {
-		out = append(out, "a server counts as missing, as their number is even")
-	}
-	return fmt.Sprintf("service %s can't spare %s, because it serves on only %d of %d nodes (%s)",
-		hold.Service, JoinNames(hold.Held), hold.NumServing, hold.NumNodes, JoinNames(out))
-}
-
-func hasFailedNode(hold rollout.Hold) bool {
-	return slices.ContainsFunc(hold.Out, func(n rollout.OutNode) bool { return n.Outage == rollout.Failed })
 }

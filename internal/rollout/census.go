@@ -70,7 +70,8 @@ type resident struct {
 	// isInDoubt is true if a service that listings lacks, or has as out, may be serving by now.
 	isInDoubt bool
 
-	ifGone Services // see census.expectIfGone
+	expected Services // see census.expect
+	ifGone   Services // see census.expectIfGone
 }
 
 func newCensus() *census {
@@ -190,6 +191,7 @@ func (r *resident) keepOut(was listing) {
 // expect records that a node should have the watched services of a baseline. Those that it lacks are out.
 func (c *census) expect(name string, baseline Services) {
 	r := c.add(name)
+	r.expected = baseline
 	for _, need := range baseline.Needs {
 		if need.isWatched() && indexOfService(r.listings, need.key()) < 0 {
 			r.keepOut(listing{key: need.key(), name: need.Name})

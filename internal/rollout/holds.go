@@ -4,6 +4,7 @@ import (
 	"maps"
 	"slices"
 
+	"github.com/consulexec/consulexec/internal/checks"
 	"github.com/consulexec/consulexec/internal/nodes"
 )
 
@@ -126,12 +127,15 @@ type Hold struct {
 	NumServing int
 	NumNodes   int // includes NumMissing
 	NumMissing int // Consul's servers that the catalog no longer lists
+
+	key checks.ServiceKey
 }
 
 // An OutNode is a node on which a service is out.
 type OutNode struct {
 	Name   string
 	Outage Outage
+	Remedy Remedy // set only in a Shortage
 }
 
 // holdsOn returns the floors that hold any of the candidates, in the order of the first that each holds.
@@ -162,6 +166,7 @@ func (s *serviceTally) hold() Hold {
 		NumServing: len(s.floor.serving),
 		NumNodes:   s.floor.total(),
 		NumMissing: s.floor.numMissing,
+		key:        s.key,
 	}
 	for _, name := range slices.Sorted(maps.Keys(s.floor.out)) {
 		hold.Out = append(hold.Out, OutNode{Name: name, Outage: s.floor.out[name]})

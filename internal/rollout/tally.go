@@ -21,6 +21,7 @@ type tally struct {
 
 // A serviceTally counts the nodes of one service.
 type serviceTally struct {
+	key   checks.ServiceKey
 	name  string
 	quota serviceQuota
 	floor serviceFloor
@@ -37,7 +38,7 @@ func newTally() *tally {
 func (t *tally) service(key checks.ServiceKey, name string) *serviceTally {
 	s := t.services[key]
 	if s == nil {
-		s = &serviceTally{name: name}
+		s = &serviceTally{key: key, name: name}
 		t.services[key] = s
 	}
 	return s
