@@ -47,7 +47,7 @@ func howToRepairFirst(cfg *settings.Settings, shortage *rollout.Shortage) string
 	case shortage.IsOrderFixed:
 		return advice + ", in a separate call with " + list + " as the only list of nodes"
 	case cfg.Style.IsGo():
-		return advice + " in WithNodes"
+		return advice + cfg.Style.Text(" in %s", "WithNodes")
 	default:
 		return advice + ", with " + list + " before the other lists of nodes" // lists add up
 	}
