@@ -102,23 +102,30 @@ func TestBatchesSpareEveryService(t *testing.T) {
 		"a uniform fleet": {
 			layout: "a,b a,b a,b a,b a,b a,b", sizes: "1,3", want: "n1 | n2 n3 n4 | n5 n6",
 		},
-
-		"each service has a canary": {
-			layout: "web web db db db mq mq", sizes: "1,100%", want: "n1 | n2 n3 n6 | n4 n5 n7",
-		},
-		"and each number of instances": {
-			layout: "a a,a a,a a,a a", sizes: "1,100%", want: "n1 | n2 n5 | n3 n4",
-		},
-		"a dead service is no canary": {layout: "a,b! a a a", sizes: "1,100%", want: "n1 | n2 | n3 n4"},
-		"nor does a warning":          {layout: "a,b? a a a", sizes: "1,100%", want: "n1 | n2 | n3 n4"},
-		"except for nodes with such a fault": {
-			layout: "a,b! a,c! a,d? a", sizes: "1,100%", want: "n1 | n2 n3 n4",
-		},
-		"which any other node can be for": {layout: "a a a,b! a", sizes: "1,100%", want: "n1 | n2 n3 n4"},
 	}
 	for name, test := range tests {
 		runOnLayout(t, name, test.layout, func(_ *testing.T, f *fleet) {
 			f.checkPatchBatches(test.want, consulexec.WithBatches(strings.Split(test.sizes, ",")...))
+		})
+	}
+}
+
+// The floors are lifted, so that only the canaries limit these batches.
+func TestEachServiceHasACanary(t *testing.T) {
+	t.Parallel()
+	tests := map[string]struct{ layout, want string }{
+		"in a mixed fleet": {
+			layout: "web web db db db mq mq", want: "n1 | n2 n3 n6 | n4 n5 n7",
+		},
+		"and each number of instances":       {layout: "a a,a a,a a,a a", want: "n1 | n2 n5 | n3 n4"},
+		"a dead service is no canary":        {layout: "a,b! a a a", want: "n1 | n2 | n3 n4"},
+		"nor is a warning":                   {layout: "a,b? a a a", want: "n1 | n2 | n3 n4"},
+		"except for nodes with such a fault": {layout: "a,b! a,c! a,d? a", want: "n1 | n2 n3 n4"},
+		"which any other node can be for":    {layout: "a a a,b! a", want: "n1 | n2 n3 n4"},
+	}
+	for name, test := range tests {
+		runOnLayout(t, name, test.layout, func(_ *testing.T, f *fleet) {
+			f.checkPatchBatches(test.want, consulexec.WithBatches("1", "100%"), liftsFloors)
 		})
 	}
 }
@@ -239,7 +246,7 @@ func TestRepeatedCallKnowsTheCanariesOfEarlierCalls(t *testing.T) {
 				})
 			c.start("patch", "v1", with(patching, endsAtSecondBatch)...).mustFail(context.Canceled)
 
-			f.patch("patch", gate(0, nil)).mustSucceed().checkBatches(test.want)
+			f.patch("patch", gate(0, nil), liftsFloors).mustSucceed().checkBatches(test.want)
 		})
 	}
 }

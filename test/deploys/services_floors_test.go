@@ -99,8 +99,9 @@ func TestFloorMakesBatchesSmaller(t *testing.T) {
 		"at most four": {
 			layout: "a a a a a a a a a", sizes: "9", want: "n1 n2 n3 n4 n5 | n6 n7 n8 n9",
 		},
-		"a service of one node":  {layout: "a b", sizes: "2", want: "n1 n2"},
-		"unless it asks for all": {layout: "zk zk zk", sizes: "1,100%", want: "n1 | n2 n3"},
+		"a service of one node":    {layout: "a b", sizes: "2", want: "n1 n2"},
+		"100% after a canary":      {layout: "zk zk zk", sizes: "1,100%", want: "n1 | n2 | n3"},
+		"unless 100% stands alone": {layout: "zk zk zk", sizes: "100%", want: "n1 n2 n3"},
 		"and the service is intact": {
 			layout: "a a a a! b b", sizes: "100%", want: "n1 n4 n5 n6 | n2 | n3",
 		},
@@ -328,7 +329,19 @@ func TestConsulsServersHaveAFloor(t *testing.T) {
 			f.checkPatchIsHeld("n4", "service consul can't spare n1, n2", withoutDown)
 		})
 		run("two count as three", nodeOptions{"n1": server, "n2": server}, func(f *fleet) {
-			f.checkPatchIsHeld("n3 n4", "2 of 3 nodes (a third server is missing)", allAtOnce)
+			f.checkPatchIsHeld("n3 n4", "2 of 3 nodes (a server counts as missing", allAtOnce)
+		})
+
+		four := nodeOptions{"n1": server, "n2": server, "n3": server, "n4": server}
+		run("four count as five", four, func(f *fleet) {
+			f.checkPatchBatches("n1 | n2 | n3 | n4", inPairs)
+		})
+		run("even for 100%", four, func(f *fleet) {
+			f.checkPatchBatches("n1 | n2 | n3 | n4", allAtOnce)
+		})
+		run("one of four is down", four, func(f *fleet) {
+			f.KillAgent("n4")
+			f.checkPatchIsHeld("", "3 of 5 nodes (down on n4, a server counts as missing", withoutDown)
 		})
 	}
 }
@@ -339,7 +352,7 @@ func TestFloorsCanBeLiftedForSomeNodes(t *testing.T) {
 	rolesAlone := options{consulexec.WithNodes("n2", "n1"), liftsFloors}
 
 	runOnLayout(t, "after a halt", layout, func(t *testing.T, f *fleet) {
-		f.patch("patch").mustBeHeld(`with WithNodes("n1", "n2") and WithMinAvailable("0")`)
+		f.patch("patch").mustBeHeld(`take just the held nodes with WithNodes("n1", "n2")`)
 
 		f.patch("patch", rolesAlone...).mustSucceed().checkBatches("n2 | n1")
 		if toRepeat := fmt.Sprint(f.status("patch").Options); strings.Contains(toRepeat, "WithMinAvailable") {
@@ -367,6 +380,56 @@ func TestFloorsCanBeLiftedForSomeNodes(t *testing.T) {
 		f.patch("patch", rolesAlone...).mustSucceed()
 
 		f.patch("patch").checkMissing("WithNodes")
+	})
+}
+
+func TestCallThatOmitsTheNamesOfLiftedFloorsNeedsASelector(t *testing.T) {
+	t.Parallel()
+	const (
+		layout       = "db db! - -"
+		giveSelector = `give the original selection, or WithNodeRegexp(".") for every node`
+	)
+	withoutServers := consulexec.WithoutServers() // which is no selector here
+	call := func(f *fleet, more ...consulexec.Option) *call {
+		return f.start("patch", "v1", slices.Concat(waitsForHealth, options{oneByOne, withoutServers}, more)...)
+	}
+	takesHeld := options{named("n1"), liftsFloors}
+
+	runOnLayout(t, "after a halt at the first node", layout, func(_ *testing.T, f *fleet) {
+		call(f, named("n1 n3")).mustBeHeld().checkBatches("")
+		call(f, takesHeld...).mustSucceed()
+
+		for _, more := range []options{nil, {consulexec.WithoutNodes("n2")}} {
+			refused := call(f, more...)
+			refused.checkMissing("WithNodes")
+			refused.checkErrorSays(giveSelector)
+		}
+		f.checkReleases("v1 v0 v0 v0")
+
+		call(f, named("n1 n3")).mustSucceed().checkBatches("n3")
+	})
+	runOnLayout(t, "for every node", layout, func(_ *testing.T, f *fleet) {
+		call(f, takesHeld...).mustSucceed()
+
+		call(f, consulexec.WithNodeRegexp(".")).mustSucceed().checkBatches("n2 | n3 | n4")
+	})
+	runOnLayout(t, "unless it repeats an earlier call", layout, func(_ *testing.T, f *fleet) {
+		call(f).mustBeHeld().checkBatches("n2 | n3 | n4")
+		call(f, takesHeld...).mustSucceed()
+
+		call(f).mustSucceed()
+	})
+	runOnLayout(t, "no selector replaces names that had floors", layout, func(_ *testing.T, f *fleet) {
+		call(f, named("n3 n1")).mustBeHeld().checkBatches("n3")
+		call(f, takesHeld...).mustSucceed()
+
+		call(f).mustBeRefused(consulexec.ErrIDConflict).checkErrorSays(`WithNodes("n3", "n1")`, "repeat that")
+	})
+	runOnLayout(t, "the floors must not stay lifted", layout, func(_ *testing.T, f *fleet) {
+		call(f, append(takesHeld, consulexec.WithCommandTimeout(time.Hour))...).mustSucceed()
+
+		call(f, liftsFloors).mustBeRefused(consulexec.ErrIDConflict).checkErrorSays("leaves out: remove " +
+			"WithMinAvailable too, or it would lift the floors of all other nodes; repeat WithCommandTimeout")
 	})
 }
 

@@ -6,6 +6,8 @@ import (
 	"strings"
 	"testing"
 
+	"github.com/hashicorp/consul/api"
+
 	"github.com/consulexec/consulexec"
 )
 
@@ -28,18 +30,58 @@ func TestFirstNodeThatDoesNotFitEndsTheBatch(t *testing.T) {
 	}
 }
 
-func TestOnlyNodesWithoutTheServiceOvertakeAHeldNode(t *testing.T) {
+func TestNoNodeOvertakesAHeldNode(t *testing.T) {
 	t.Parallel()
 	const layout = "- db - db! -"
 	inOrder := options{named("n1 n2 n3 n4 n5"), inPairs}
 
-	runOnLayout(t, "the command repairs it", layout, func(_ *testing.T, f *fleet) {
+	runOnLayout(t, "not even the one that is to be repaired", layout, func(_ *testing.T, f *fleet) {
 		f.on("v1", repairsDB.script(), "n4")
+		const advice = "(critical on n4): if the command repairs the service, name n4 first in WithNodes; or"
+		f.checkPatchIsHeld("n1", advice, inOrder...)
 
-		f.patch("patch", inOrder...).mustSucceed().checkBatches("n1 | n4 | n2 n3 | n5")
+		f.patch("patch", named("n4 n1 n2 n3 n5"), inPairs).mustSucceed().checkBatches("n4 | n2 n3 | n5")
 	})
-	runOnLayout(t, "it stays out", layout, func(_ *testing.T, f *fleet) {
-		f.checkPatchIsHeld("n1 | n4", `take just the held nodes with WithNodes("n2")`, inOrder...)
+	runOnLayout(t, "the run waits for a recovery", layout, func(_ *testing.T, f *fleet) {
+		f.after(2*minHealthyTime+healthyDeadline/2, func() { repairsDB(f, "n4") })
+
+		f.patch("patch", inOrder...).mustSucceed().checkBatches("n1 | n2 n3 | n4 n5")
+	})
+	runOnLayout(t, "but one whose own check is critical goes first", "db db", func(_ *testing.T, f *fleet) {
+		f.SetHealth("n2", "", api.HealthCritical)
+		f.on("v1", setsInstance("", api.HealthPassing).script())
+
+		f.patch("patch", named("n1 n2")).mustSucceed().checkBatches("n2 | n1")
+	})
+}
+
+// Naming the broken node first would change nothing in these cases.
+func TestAdviceIsToRepairInASeparateCallIfTheOrderIsFixed(t *testing.T) {
+	t.Parallel()
+	const advice = `name n2 first, in a separate call with WithNodes("n2") as the only list of nodes`
+
+	runOnLayout(t, "in a rollback", "db db", func(_ *testing.T, f *fleet) {
+		f.patch("patch").mustSucceed()
+		killsDB(f, "n2")
+		f.on("v0", repairsDB.script())
+		f.undoPatch("undo", named("n2 n1")).mustBeHeld(advice).checkBatches("")
+
+		f.undoPatch("undo", named("n2")).mustSucceed()
+		f.undoPatch("undo", named("n2 n1")).mustSucceed().checkBatches("n1")
+	})
+	runOnLayout(t, "behind a suspect", "db db", func(_ *testing.T, f *fleet) {
+		inGroup := consulexec.WithDeployGroup("patches")
+		f.on("v1", fails, "n1")
+		f.patch("patch", inGroup).mustFail(consulexec.ErrHalted)
+		killsDB(f, "n2")
+		f.on("v2", repairsDB.script())
+		retry := func(names string) *call {
+			return f.start("retry", "v2", with(patching, inGroup, named(names))...)
+		}
+		retry("n2 n1").mustBeHeld(advice).checkBatches("")
+
+		retry("n2").mustSucceed()
+		retry("n2 n1").mustSucceed().checkBatches("n1")
 	})
 }
 
@@ -66,7 +108,7 @@ func TestLongSortedListIsNoOrder(t *testing.T) {
 		isKept   bool
 		warnings []string
 	}{
-		"numerically":      {names: numerically, layout: "db", warnings: []string{notKept}},
+		"numerically":      {names: numerically, layout: "db", warnings: []string{"many more batches"}},
 		"bytewise":         {names: bytewise, layout: "db", warnings: []string{notKept}},
 		"twenty names":     {names: numerically[:20], layout: "db", isKept: true},
 		"not quite sorted": {names: rotated, layout: "db", isKept: true},

@@ -106,7 +106,7 @@ func TestRolloutHaltsIfAnyServiceOfItsNodeIsLost(t *testing.T) {
 			}
 
 			f.SetServices("n1", hasWeb, hasMail)
-			f.patch("patch").mustSucceed().checkBatches("n2 n3 n4")
+			f.patch("patch").mustSucceed().checkBatches("n2 n3 | n4")
 		})
 		runOnMixedFleet(t, name+", in a retry", func(_ *testing.T, f *fleet) {
 			f.on("v1", lose.script())
@@ -152,7 +152,7 @@ func TestServiceMayComeBackInAnotherForm(t *testing.T) {
 
 			patch := f.patch("patch").mustSucceed()
 
-			patch.checkBatches("n1 | n2 n3 n4")
+			patch.checkBatches("n1 | n2 n3 | n4")
 			patch.checkWarnings(test.warnings...)
 		})
 	}
@@ -190,7 +190,7 @@ func TestServicesAreThoseJustBeforeTheBatch(t *testing.T) {
 		f.on("v1", change(func(f *fleet, _ string) { f.SetServices("n3", hasWeb, hasMail) }).script(), "n1")
 		f.on("v1", leaves(hasWeb).script(), "n3")
 
-		f.patch("patch").mustFail().checkErrorSays("n3: unhealthy", lostMail)
+		f.patch("patch").mustFail(consulexec.ErrHalted).checkErrorSays("n3: unhealthy", lostMail)
 	})
 	runOnMixedFleet(t, "the gate drains one", func(_ *testing.T, f *fleet) {
 		drain := consulexec.WithGate(func(_ context.Context, next []string, _ *consulexec.Result) error {
@@ -199,9 +199,9 @@ func TestServicesAreThoseJustBeforeTheBatch(t *testing.T) {
 		})
 		f.on("v1", setsMail(api.HealthPassing).script(), "n1")
 
-		patch := f.patch("patch", drain).mustFail()
+		patch := f.patch("patch", drain).mustFail(consulexec.ErrHalted)
 
-		patch.checkBatches("n1 | n2 n3 n4")
+		patch.checkBatches("n1 | n2 n3")
 		patch.checkErrorSays("n2: unhealthy", lostMail)
 	})
 	runOnMixedFleet(t, "the caller dies before it learns of the ack", func(_ *testing.T, f *fleet) {
@@ -337,7 +337,7 @@ func TestServicesAreWatchedIfTheListOfTheWebUIIsBlocked(t *testing.T) {
 			f.Fault(exectest.Fault{Match: exectest.Path(http.MethodGet, "/v1/internal/"), Do: blocks})
 			f.on("v1", leaves(hasWeb).script(), "n2")
 
-			patch := f.patch("patch").mustFail()
+			patch := f.patch("patch").mustFail(consulexec.ErrHalted)
 
 			patch.checkErrorSays("n2: unhealthy", lostMail)
 			patch.checkTakesLessThan(time.Minute)
