@@ -126,6 +126,23 @@ func TestEachWaitLooksAtTheFirstThreeNodesOfItsServices(t *testing.T) {
 	}
 }
 
+func TestPollAfterAGateLooksAtTheFirstNodesOfItsServices(t *testing.T) {
+	t.Parallel()
+	tests := map[string]struct{ layout, want string }{
+		"the approved batch does not start": {layout: sixOfDB, want: "v1 v1 v1 v0 v0 v0"},
+		"unless it lacks the service":       {layout: "db db db - db db", want: "v1 v1 v1 v1 v0 v0"},
+	}
+	for name, test := range tests {
+		runOnLayout(t, name, test.layout, func(_ *testing.T, f *fleet) {
+			diesAtGate := atGate("n4", func() { killsDB.toAll("n1 n2")(f, "") })
+
+			f.patch("patch", oneByOne, diesAtGate).mustFail(consulexec.ErrHalted).checkFailed("n1 n2")
+
+			f.checkReleases(test.want)
+		})
+	}
+}
+
 func TestLastWaitLooksAtAllFinishedNodes(t *testing.T) {
 	t.Parallel()
 	const layout = "db db db db - zk zk"
