@@ -111,8 +111,7 @@ func TestNoBatchTakesAServiceOrAQuorumDown(t *testing.T) {
 			}
 
 			losesService, losesQuorum := f.losses(batches)
-			asksForAll := slices.Equal(sizes, canaryThenAll)
-			if losesService || (losesQuorum && !asksForAll) {
+			if losesService || losesQuorum {
 				t.Errorf("seed %d, sizes %v: loses a service: %v, loses a quorum: %v, want neither",
 					seed, sizes, losesService, losesQuorum)
 			}
@@ -141,7 +140,7 @@ func TestQuotasLeaveAloneAUniformFleetAndABatchOfAllNodes(t *testing.T) {
 
 		size := 9 + int(seed) // in a smaller fleet, the floor makes some batches smaller
 		uniform := newMixedFleet(size, 2, func() int { return size })
-		for _, sizes := range [][]Size{canaryThenTenth, canaryThenHalf, canaryThenAll, fiveAtATime} {
+		for _, sizes := range [][]Size{canaryThenTenth, canaryThenHalf, fiveAtATime} {
 			check(uniform, sizes)
 		}
 		check(uniform, []Size{{N: 4}, {N: 1}, {N: 7}})
