@@ -74,7 +74,7 @@ func remedies(cfg *settings.Settings, holds []rollout.Hold) []string {
 		steps = append(steps, "repair what is out")
 	}
 	if names := namesFor(rollout.BringBack); names != "" {
-		steps = append(steps, "get "+names+" back")
+		steps = append(steps, "get "+names+" back, or in a quorum, add a replacement")
 	}
 	if lacksServer {
 		steps = append(steps, "restore or add a server")

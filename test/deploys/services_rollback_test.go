@@ -39,7 +39,7 @@ var leavesCluster change = func(f *fleet, node string) {
 func TestRollbackCountsANodeThatItsRunDroveAway(t *testing.T) {
 	t.Parallel()
 	const isHeld = "zk can't spare n1, because it serves on only 2 of 3 nodes (n2 has left the catalog): " +
-		"get n2 back; otherwise accept an outage"
+		"get n2 back, or in a quorum, add a replacement; otherwise accept an outage"
 	losesSecond := func(f *fleet) {
 		f.on("v1", leavesCluster.script(), "n2")
 		f.patch("patch", oneByOne).mustFail(consulexec.ErrHalted).checkBatches("n1 | n2")
@@ -65,6 +65,12 @@ func TestRollbackCountsANodeThatItsRunDroveAway(t *testing.T) {
 		f.StartAgent("n2")
 
 		f.undoPatch("undo").mustSucceed().checkBatches("n2 | n1")
+	})
+	runOnLayout(t, "or is replaced", "zk zk zk -", func(_ *testing.T, f *fleet) {
+		losesSecond(f)
+		f.provideOn("n4", "zk")
+
+		f.undoPatch("undo", consulexec.WithoutNodes("n2")).mustSucceed().checkBatches("n1")
 	})
 	runOnLayout(t, "for a service that was dead there", "zk a zk", func(_ *testing.T, f *fleet) {
 		f.on("v1", becomes("a,zk!").to("n2").script(), "n1")
