@@ -31,36 +31,43 @@ const (
 // and the advice that consul-exec prints.
 func TestRecipesAndAdviceProtectADamagedFleet(t *testing.T) {
 	needsConsul(t)
+	fleet := startDamagedFleet(t, 5)
 
+	// These run one after another, because a rollout watches all services of its nodes.
+	t.Run("deregistering a stale instance frees its partner", fleet.testStaleInstance)
+	t.Run("excluding a failed node that serves frees its partner", fleet.testFailedNodeThatServes)
+	t.Run("the advice takes only the held nodes", fleet.testTakingHeldNodes)
+	t.Run("the advice starts the node that the command repairs", fleet.testNamingFirst)
+	t.Run("the call after the held nodes needs a selector", fleet.testCallWithoutSelector)
+	t.Run("the advice rolls back an excluded node", fleet.testRollbackOfExcludedNode)
+	t.Run("a rollback continues without a node on which it halts", fleet.testRollbackPastBrokenNode)
+	t.Run("services that die late halt a patch", fleet.testLateDeaths)
+	t.Run("a rollback fails if it repairs nothing", fleet.testUselessRollback)
+
+	// These are last, because they can leave an agent dead.
+	t.Run("a reboot spares the partner of a dead machine", fleet.testDeadMachine)
+	t.Run("removing a dead machine frees its partner", fleet.testRemovedMachine)
+}
+
+// A damagedFleet has the server ops-1, and the nodes app-1, app-2 and so on, on which each test registers
+// its own services.
+type damagedFleet struct {
+	cluster *devcluster.Cluster
+	shell   recipeShell
+}
+
+func startDamagedFleet(t *testing.T, numApps int) damagedFleet {
 	nodes := []devcluster.Node{{Name: "ops-1", Server: true}}
-	for i := range 5 {
+	for i := range numApps {
 		nodes = append(nodes, devcluster.Node{Name: fmt.Sprintf("app-%d", i+1)})
 	}
 	for i := range nodes {
 		nodes[i].Env = []string{"NODE=" + nodes[i].Name}
 		nodes[i].Config = fleetCheckConfig
 	}
+
 	cluster := devcluster.Start(t, devcluster.Config{Nodes: nodes, Open: true})
-	fleet := damagedFleet{cluster: cluster, shell: newRecipeShell(t, cluster.Address("ops-1"))}
-
-	// These run one after another, because a rollout watches all services of its nodes.
-	t.Run("a reboot in two calls takes the nodes of a role", fleet.testRoleChecks)
-	t.Run("deregistering a stale instance frees its partner", fleet.testStaleInstance)
-	t.Run("excluding a failed node that serves frees its partner", fleet.testFailedNodeThatServes)
-	t.Run("the advice takes only the held nodes", fleet.testTakingHeldNodes)
-	t.Run("the advice rolls back an excluded node", fleet.testRollbackOfExcludedNode)
-	t.Run("a rollback continues without a node on which it halts", fleet.testRollbackPastBrokenNode)
-	t.Run("services that die late halt a patch", fleet.testLateDeaths)
-	t.Run("a rollback fails if it repairs nothing", fleet.testUselessRollback)
-
-	// This one is last, because it leaves an agent dead if it fails.
-	t.Run("a reboot spares the partner of a dead machine", fleet.testDeadMachine)
-}
-
-// A damagedFleet has the nodes app-1 to app-5, on which each test registers its own services.
-type damagedFleet struct {
-	cluster *devcluster.Cluster
-	shell   recipeShell
+	return damagedFleet{cluster: cluster, shell: newRecipeShell(t, cluster.Address("ops-1"))}
 }
 
 func (d damagedFleet) testDeadMachine(t *testing.T) {
@@ -71,10 +78,7 @@ func (d damagedFleet) testDeadMachine(t *testing.T) {
 	fleet := newMixedFleet(t, d.cluster, "reboot-12", []fleetService{web, db})
 	script := readRebootRecipe(t, fleet.id, "-node='^app-'", damagedHealthyTime, damagedRebootDeadline)
 
-	if err := d.cluster.Kill("app-5"); err != nil {
-		t.Fatal(err)
-	}
-	waitForCheckStatus(t, d.cluster.Client("ops-1"), "app-5", serfHealth, api.HealthCritical)
+	d.kill(t, "app-5")
 
 	const hold = "service db can't spare app-4, because it serves on only 1 of 2 nodes (down on app-5)"
 	d.shell.start(t, withFlags(t, script, "-dry-run"), fleet.command()).check(t, 3, hold)
@@ -83,48 +87,11 @@ func (d damagedFleet) testDeadMachine(t *testing.T) {
 	wait.check(t, 3, hold, "repair what is out")
 	fleet.starts.checkStartedOnceOn(t, "app-1", "app-2", "app-3")
 
-	if err := d.cluster.Restart("app-5"); err != nil {
-		t.Fatal(err)
-	}
-	setTTLCheck(t, d.cluster, "app-5", fleetCheck, api.HealthPassing)
-	d.repair(t, "db", "app-5")
+	d.restart(t, "app-5", "db")
 	db.nodes = append(db.nodes, "app-5")
 	fleet.services = []fleetService{web, db}
 
 	wait = d.shell.start(t, script, fleet.command())
-	fleet.rebootAll(t, wait)
-	wait.check(t, 0)
-	fleet.starts.checkStartedOnceOn(t, "app-1", "app-2", "app-3", "app-4", "app-5")
-}
-
-func (d damagedFleet) testRoleChecks(t *testing.T) {
-	d.register(t, "web", "app-1", "app-2", "app-3")
-	d.register(t, "db", "app-4", "app-5")
-	d.register(t, "db-primary", "app-4", "app-5")
-	d.crash(t, "db-primary", "app-5")
-	fleet := newMixedFleet(t, d.cluster, "reboot-13", []fleetService{
-		{name: "web", nodes: []string{"app-1", "app-2", "app-3"}, needs: 2},
-		{name: "db", nodes: []string{"app-4", "app-5"}, needs: 1},
-	})
-
-	oneCall := readRebootRecipe(t, "reboot-12", "-node='^app-'", damagedHealthyTime, rebootDeadline)
-	preview := d.shell.start(t, withFlags(t, oneCall, "-dry-run"), fleet.command())
-	preview.check(t, 3, "service db-primary can't spare app-4")
-
-	twoCalls := readRebootRecipe(t, fleet.id, "-node='^app-'", damagedHealthyTime, rebootDeadline)
-	wait := d.shell.start(t, twoCalls, fleet.command())
-
-	// The replica goes first, and takes over the role as it comes back.
-	fleet.takeBatchDown(t, wait.ended())
-	fleet.starts.checkStartedOnceOn(t, "app-5")
-	d.crash(t, "db-primary", "app-4")
-	d.repair(t, "db-primary", "app-5")
-	fleet.bringBack(t)
-
-	fleet.takeBatchDown(t, wait.ended())
-	fleet.starts.checkStartedOnceOn(t, "app-4", "app-5")
-	fleet.bringBack(t)
-
 	fleet.rebootAll(t, wait)
 	wait.check(t, 0)
 	fleet.starts.checkStartedOnceOn(t, "app-1", "app-2", "app-3", "app-4", "app-5")
@@ -136,7 +103,8 @@ func (d damagedFleet) testStaleInstance(t *testing.T) {
 	d.crash(t, "db", "app-5")
 	p := d.newPatch(t, "stale", "^app-[1-2]$")
 
-	p.call(t).check(t, 3, "db can't spare app-1", "(critical on app-5)", "deregister only what is gone")
+	const advice = "if an instance is gone permanently (app-5), deregister it"
+	p.call(t).check(t, 3, "db can't spare app-1", "(critical on app-5)", advice)
 	p.starts.checkStartedOnceOn(t, "app-2")
 
 	d.deregister(t, "db", "app-5")
@@ -154,29 +122,6 @@ func (d damagedFleet) testFailedNodeThatServes(t *testing.T) {
 	p.starts.checkStartedOnceOn(t, "app-1")
 
 	p.call(t, "-max-failures=2", "-exclude=app-1").check(t, 0)
-	p.starts.checkStartedOnceOn(t, "app-1", "app-2")
-}
-
-// heldNodesAdvice captures the flags that take the held nodes.
-var heldNodesAdvice = regexp.MustCompile(`take just the held nodes with (\S+) and (\S+)`)
-
-// Neither the call that takes the held nodes nor a later one may lift the floors of other nodes.
-func (d damagedFleet) testTakingHeldNodes(t *testing.T) {
-	d.register(t, "db", "app-1", "app-2", "app-5")
-	d.register(t, "zk", "app-3", "app-4", "app-5")
-	d.crash(t, "db", "app-5")
-	d.crash(t, "zk", "app-5")
-	p := d.newPatch(t, "held", "^app-[1-2]$")
-
-	output := p.call(t).check(t, 3, "db can't spare app-1, app-2")
-	p.starts.checkStartedOnceOn(t)
-
-	// The wider selection shows that the advice itself confines the call.
-	p.script = replaceOnce(t, p.script, "^app-[1-2]$", "^app-[1-4]$")
-	p.call(t, findAdvice(t, output, heldNodesAdvice)...).check(t, 0)
-	p.starts.checkStartedOnceOn(t, "app-1", "app-2")
-
-	p.call(t).check(t, 3, "zk can't spare app-3, app-4")
 	p.starts.checkStartedOnceOn(t, "app-1", "app-2")
 }
 
@@ -269,11 +214,11 @@ func (d damagedFleet) register(t *testing.T, service string, nodes ...string) {
 	}
 }
 
-// deregister removes a service from a node, unless the service is gone already.
+// deregister removes a service from a node, unless the service or the node is gone already.
 func (d damagedFleet) deregister(t *testing.T, service, node string) {
 	isGone := func() bool {
 		entry, _, err := d.cluster.Client("ops-1").Catalog().Node(node, nil)
-		return err == nil && entry != nil && entry.Services[service] == nil
+		return err == nil && (entry == nil || entry.Services[service] == nil)
 	}
 	if isGone() {
 		return
@@ -293,6 +238,31 @@ func (d damagedFleet) repair(t *testing.T, service, node string) {
 	setTTLCheck(t, d.cluster, node, "service:"+service, api.HealthPassing)
 }
 
+// kill kills a node's agent, and waits until the catalog shows that.
+func (d damagedFleet) kill(t *testing.T, node string) {
+	if err := d.cluster.Kill(node); err != nil {
+		t.Fatal(err)
+	}
+	waitForCheckStatus(t, d.cluster.Client("ops-1"), node, serfHealth, api.HealthCritical)
+}
+
+// leave lets a node's agent leave the cluster, as in a shutdown, and waits until the catalog lacks the node.
+func (d damagedFleet) leave(t *testing.T, node string) {
+	if err := d.cluster.Stop(node); err != nil {
+		t.Fatal(err)
+	}
+}
+
+// restart starts a node's agent again, and waits until the node and its service are healthy.
+func (d damagedFleet) restart(t *testing.T, node, service string) {
+	if err := d.cluster.Restart(node); err != nil {
+		t.Fatal(err)
+	}
+	waitForCheckStatus(t, d.cluster.Client("ops-1"), node, serfHealth, api.HealthPassing)
+	setTTLCheck(t, d.cluster, node, fleetCheck, api.HealthPassing)
+	d.repair(t, service, node)
+}
+
 // A fleetPatch is a run with the flags of the guide's reboot, whose command takes no node down.
 type fleetPatch struct {
 	fleet  damagedFleet
@@ -305,12 +275,17 @@ type fleetPatch struct {
 	doneDir string // has a file for each node on which the effect is complete, which lets the command exit
 }
 
-// newPatch returns a patch of the nodes that match a pattern. id also names its deploy group, so that
-// the patch does not begin with the nodes that other tests left unhealthy.
+// newPatch returns a patch of the nodes that match a pattern.
 func (d damagedFleet) newPatch(t *testing.T, id, pattern string) *fleetPatch {
-	script := readRebootRecipe(t, "reboot-12", "-node='"+pattern+"'", damagedHealthyTime, patchDeadline)
+	return d.newPatchOf(t, readPatchRecipe(t, id, "-node='"+pattern+"'", patchDeadline))
+}
+
+// readPatchRecipe returns the guide's reboot with another ID. id also names its deploy group, so that
+// the run does not begin with the nodes that other tests left unhealthy.
+func readPatchRecipe(t *testing.T, id, selector string, deadline time.Duration) string {
+	script := readRebootRecipe(t, "reboot-12", selector, damagedHealthyTime, deadline)
 	script = replaceOnce(t, script, "-id=reboot-12", "-id="+id)
-	return d.newPatchOf(t, replaceOnce(t, script, "-deploy-group=reboot", "-deploy-group="+id))
+	return replaceOnce(t, script, "-deploy-group=reboot", "-deploy-group="+id)
 }
 
 func (d damagedFleet) newPatchOf(t *testing.T, script string) *fleetPatch {

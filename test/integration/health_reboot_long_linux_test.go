@@ -189,16 +189,22 @@ func prepareRebootRecipe(t *testing.T, address, selector, command string) (start
 // readRebootRecipe returns the guide's block of code with this ID, as a script for a [recipeShell].
 // The other arguments replace the guide's -node, -min-healthy-time and -healthy-deadline.
 func readRebootRecipe(t *testing.T, id, selector string, healthyTime, deadline time.Duration) string {
+	script := readRecipe(t, id, "", healthyTime, deadline)
+	return replaceOnce(t, script, "-node='^app-'", selector)
+}
+
+// readRecipe is like readRebootRecipe, but keeps the selection. firstStep is what precedes the reboot in
+// the block's command, and is replaced with it.
+func readRecipe(t *testing.T, id, firstStep string, healthyTime, deadline time.Duration) string {
 	const reboot = "/usr/sbin/shutdown -r +1"
 	testutil.DocBlock(t, rollingPage, "NOPASSWD: "+reboot+"\n") // sudo allows exactly that
 
 	script := testutil.DocBlock(t, rollingPage, "-id="+id)
-	script = replaceOnce(t, script, "-node='^app-'", selector)
 	script = replaceOnce(t, script, "-min-healthy-time=2m", "-min-healthy-time="+healthyTime.String())
 	script = replaceOnce(t, script, "-healthy-deadline=15m", "-healthy-deadline="+deadline.String())
 
 	// The nodes are this machine, so they must never get the guide's own command.
-	script = replaceOnce(t, script, "'sudo -n "+reboot+"'", recipeCommand)
+	script = replaceOnce(t, script, "'"+firstStep+"sudo -n "+reboot+"'", recipeCommand)
 	if strings.Contains(script, "shutdown") || strings.Contains(script, "sudo") {
 		t.Fatalf("want a recipe whose only command is %q, got another in:\n%s", reboot, script)
 	}

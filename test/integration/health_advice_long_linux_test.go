@@ -1,0 +1,160 @@
+//go:build long
+
+package integration
+
+// These parts of TestRecipesAndAdviceProtectADamagedFleet take their next step from what a halt at a
+// floor, or a refusal, has printed.
+
+import (
+	"os"
+	"path/filepath"
+	"regexp"
+	"slices"
+	"testing"
+
+	"github.com/consulexec/consulexec/internal/testsupport/devcluster"
+)
+
+// guideSizes is the flag for the sizes in the guide's reboots.
+const guideSizes = "-batches=1,10%"
+
+// heldNodesAdvice captures the flags that take the held nodes: their names, the sizes, and the floor.
+var heldNodesAdvice = regexp.MustCompile(`take just the held nodes with (\S+)` +
+	`(?: as the only list of nodes)?, (\S+) in place of the run's sizes, and (\S+)`)
+
+// Neither the call that takes the held nodes nor a later one may lift the floors of other nodes. The held
+// nodes are also two members of etcd, which is intact, and which the run's sizes would take together.
+func (d damagedFleet) testTakingHeldNodes(t *testing.T) {
+	d.register(t, "db", "app-1", "app-2", "app-5")
+	d.register(t, "etcd", "app-1", "app-2", "app-3")
+	d.register(t, "zk", "app-3", "app-4", "app-5")
+	d.crash(t, "db", "app-5")
+	d.crash(t, "zk", "app-5")
+	etcd := fleetService{name: "etcd", nodes: []string{"app-1", "app-2", "app-3"}, needs: 2}
+	fleet := newMixedFleet(t, d.cluster, "held", []fleetService{etcd})
+
+	const sizes = "-batches=2"
+	script := readPatchRecipe(t, fleet.id, "-node='^app-[1-2]$'", damagedRebootDeadline)
+	script = replaceOnce(t, script, guideSizes, sizes)
+	call := func(script string) recipeWait {
+		wait := d.shell.start(t, script, fleet.command())
+		fleet.rebootAll(t, wait)
+		return wait
+	}
+
+	output := call(script).check(t, 3, "db can't spare app-1, app-2")
+	fleet.starts.checkStartedOnceOn(t)
+	advice := findAdvice(t, output, heldNodesAdvice)
+	names, advisedSizes, noFloor := advice[0], advice[1], advice[2]
+
+	// The wider selection shows that the advice itself confines the call.
+	script = replaceOnce(t, script, "^app-[1-2]$", "^app-[1-4]$")
+	withoutFloors := withFlags(t, script, names, noFloor)
+	call(withFlags(t, withoutFloors, "-dry-run")).check(t, 0, "batch 1 (2): app-[1-2]")
+	call(replaceOnce(t, withoutFloors, sizes, advisedSizes)).check(t, 0)
+	fleet.starts.checkStartedOnceOn(t, "app-1", "app-2")
+
+	call(script).check(t, 3, "zk can't spare app-3, app-4")
+	fleet.starts.checkStartedOnceOn(t, "app-1", "app-2")
+}
+
+// nameFirstAdvice captures the flag that starts a broken node ahead of the held ones.
+var nameFirstAdvice = regexp.MustCompile(`name \S+ first, with (\S+) before the other lists of nodes`)
+
+func (d damagedFleet) testNamingFirst(t *testing.T) {
+	d.register(t, "zk", "app-1", "app-2", "app-3")
+	d.crash(t, "zk", "app-3")
+
+	file := filepath.Join(t.TempDir(), "retry.txt")
+	if err := os.WriteFile(file, []byte("app-1\napp-2\napp-3\n"), 0o600); err != nil {
+		t.Fatal(err)
+	}
+	list := "-nodes-file='" + file + "'"
+	p := d.newPatchOf(t, readPatchRecipe(t, "ordered", list, patchDeadline))
+
+	var order []string
+	p.effect = func(node string) {
+		order = append(order, node)
+		d.repair(t, "zk", node)
+	}
+
+	output := p.call(t).check(t, 3, "zk can't spare app-1")
+	first := findAdvice(t, output, nameFirstAdvice)[0]
+
+	// After the file, the flag does not change the order.
+	p.call(t, first).check(t, 3, "zk can't spare app-1")
+	p.starts.checkStartedOnceOn(t)
+
+	p.script = replaceOnce(t, p.script, list, first+" "+list)
+	p.call(t).check(t, 0)
+	p.starts.checkStartedOnceOn(t, "app-1", "app-2", "app-3")
+	if want := []string{"app-3", "app-1", "app-2"}; !slices.Equal(order, want) {
+		t.Errorf("the nodes have started in the order %q, want %q", order, want)
+	}
+}
+
+// everyNodeAdvice captures the flag that selects all nodes.
+var everyNodeAdvice = regexp.MustCompile(`give the original selection, or (\S+) for every node`)
+
+// The first call halts before it starts a node, so the record does not keep its selection.
+func (d damagedFleet) testCallWithoutSelector(t *testing.T) {
+	d.register(t, "db", "app-1", "app-5")
+	d.crash(t, "db", "app-5")
+
+	const selection = "-nodes=app-1,app-2"
+	withoutSelector := readPatchRecipe(t, "unselected", "", patchDeadline)
+	p := d.newPatchOf(t, withoutSelector)
+
+	output := p.call(t, selection).check(t, 3, "db can't spare app-1")
+	p.starts.checkStartedOnceOn(t)
+	advice := findAdvice(t, output, heldNodesAdvice)
+	names, advisedSizes, noFloor := advice[0], advice[1], advice[2]
+
+	p.script = replaceOnce(t, withoutSelector, guideSizes, advisedSizes)
+	p.call(t, names, noFloor).check(t, 0)
+	p.starts.checkStartedOnceOn(t, "app-1")
+
+	p.script = withoutSelector
+	p.call(t, noFloor).check(t, 1, "remove -min-available too")
+	output = p.call(t).check(t, 1)
+	p.starts.checkStartedOnceOn(t, "app-1")
+
+	// The refusal offers two ways on.
+	everyNode := findAdvice(t, output, everyNodeAdvice)[0]
+	p.call(t, everyNode, "-dry-run").check(t, 0, "app-5", "ops-1")
+	p.call(t, selection).check(t, 0)
+	p.starts.checkStartedOnceOn(t, "app-1", "app-2")
+}
+
+// removalAdvice captures a dead machine, and the arguments of the consul command that removes a node.
+var removalAdvice = regexp.MustCompile(
+	`if a machine is gone permanently \((\S+)\), remove it with "consul ([^"]+)"`)
+
+func (d damagedFleet) testRemovedMachine(t *testing.T) {
+	consul, err := devcluster.Binary(t.Context())
+	if err != nil {
+		t.Fatal(err)
+	}
+	d.register(t, "db", "app-4", "app-5")
+	d.kill(t, "app-5")
+	p := d.newPatch(t, "removed", "^app-[3-5]$")
+
+	output := p.call(t).check(t, 3, "db can't spare app-4")
+	p.starts.checkStartedOnceOn(t, "app-3")
+
+	advice := findAdvice(t, output, removalAdvice)
+	machine, arguments := advice[0], advice[1]
+	removal := recipeCommand + " " + replaceOnce(t, arguments, "NODE", machine) + "\n"
+	d.shell.start(t, removal, consul).check(t, 0)
+	waitUntil(t, machine+" is gone from the catalog", func() bool {
+		entry, _, err := d.cluster.Client("ops-1").Catalog().Node(machine, nil)
+		return err == nil && entry == nil
+	})
+
+	p.call(t).check(t, 3, machine)
+	p.starts.checkStartedOnceOn(t, "app-3", "app-4")
+
+	// "Held nodes" says to exclude the machine too, because the run selected it.
+	p.call(t, "-exclude="+machine).check(t, 0)
+	p.starts.checkStartedOnceOn(t, "app-3", "app-4")
+}
