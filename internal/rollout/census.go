@@ -58,6 +58,7 @@ type resident struct {
 	name     string
 	serial   int // the index in census.residents
 	isServer bool
+	hasAgent bool // in the last answer
 
 	services  checks.Services // from the last answer that covered them
 	wasRead   bool            // there was such an answer
@@ -130,12 +131,19 @@ func (r *resident) update(answer checks.Snapshot) {
 			r.keepOut(was)
 		}
 	}
-	if !health.HasAgent() {
-		for _, need := range r.ifGone.Needs {
-			r.keepOut(listing{key: need.key(), name: need.Name, outage: Deregistered})
-		}
+	r.hasAgent = health.HasAgent()
+	r.keepOutIfGone()
+	r.isInDoubt = r.isInDoubt && r.hasAgent
+}
+
+// keepOutIfGone applies r.ifGone.
+func (r *resident) keepOutIfGone() {
+	if r.hasAgent {
+		return
 	}
-	r.isInDoubt = r.isInDoubt && health.HasAgent()
+	for _, need := range r.ifGone.Needs {
+		r.keepOut(listing{key: need.key(), name: need.Name, outage: Deregistered})
+	}
 }
 
 // listingsOf returns the listings of a node according to one answer.
@@ -199,10 +207,12 @@ func (c *census) expect(name string, baseline Services) {
 	}
 }
 
-// expectIfGone records that all services of a baseline are out if an answer lacks the node. Call it before
-// the first update.
+// expectIfGone records that all services of a baseline, watched or not, are out once the node is missing from
+// the catalog. The command may be why it has left, and a quorum still counts a member that was dead before.
 func (c *census) expectIfGone(name string, baseline Services) {
-	c.add(name).ifGone = baseline
+	r := c.add(name)
+	r.ifGone.Needs = higherNeeds(r.ifGone.Needs, baseline.Needs)
+	r.keepOutIfGone()
 }
 
 // names returns the names of the nodes that match.

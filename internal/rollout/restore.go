@@ -63,6 +63,7 @@ func (r *Rollout) Restore(history History, now time.Time) {
 
 		if (isAckNew || isRetracted || isFailureNew) && r.members.watchesServices {
 			m.services = recorded.Services
+			r.Health.census.expectIfGone(n.Name, recorded.Services)
 		}
 
 		// This call may have revoked the verification, and not saved that yet.
@@ -87,6 +88,7 @@ func (r *Rollout) Restore(history History, now time.Time) {
 		}
 		if r.members.watchesServices && (isUnhealthy || !recorded.Services.IsVerified) {
 			r.Health.census.expect(name, recorded.Services)
+			r.Health.census.expectIfGone(name, recorded.Services)
 		}
 	}
 	r.floor.restore(writtenOff)

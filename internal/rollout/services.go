@@ -110,11 +110,10 @@ func needsFor(current checks.Services, old *Services) []Need {
 
 		// A rollback may remove the services and instances that its run added.
 		if old != nil {
-			before := old.needFor(need.key())
-			if !before.isWatched() {
+			if !old.lists(need.key()) {
 				continue
 			}
-			need.Count = need.Min(before.Count)
+			need.Count = need.Min(old.needFor(need.key()).Count)
 		}
 		needs = append(needs, need)
 	}

@@ -31,6 +31,45 @@ func TestRollbackHoldsANodeForAnyServiceOfItsOldBaseline(t *testing.T) {
 	})
 }
 
+func TestDeadMemberThatLeavesInItsTurnStaysOut(t *testing.T) {
+	t.Parallel()
+	const (
+		layout = "- zk! zk zk"
+		isHeld = "zk can't spare n3, n4, because it serves on only 2 of 3 nodes"
+	)
+	laterCalls := map[string]consulexec.Option{
+		"excluded":  consulexec.WithoutNodes("n2"),
+		"tolerated": consulexec.WithMaxFailures(2),
+	}
+	for name, option := range laterCalls {
+		runOnLayout(t, name, layout, func(_ *testing.T, f *fleet) {
+			f.on("v1", leavesCluster.script(), "n2")
+			f.patch("patch", oneByOne).mustFail(consulexec.ErrHalted)
+
+			f.patch("patch", oneByOne, option).mustBeHeld(isHeld, "get n2 back").checkBatches("")
+		})
+	}
+
+	repairsAndLoses := func(f *fleet) {
+		f.on("v1", becomes("zk").script(), "n2")
+		f.patch("patch", oneByOne).mustSucceed()
+		f.on("v0", leavesCluster.script(), "n2")
+	}
+	for name, option := range laterCalls {
+		runOnLayout(t, name+" in a rollback", layout, func(_ *testing.T, f *fleet) {
+			repairsAndLoses(f)
+			f.undoPatch("undo", oneByOne).mustFail(consulexec.ErrHalted)
+
+			f.undoPatch("undo", oneByOne, option).mustBeHeld(isHeld).checkBatches("")
+		})
+	}
+	runOnLayout(t, "in one call of a rollback", layout, func(_ *testing.T, f *fleet) {
+		repairsAndLoses(f)
+
+		f.undoPatch("undo", oneByOne, laterCalls["tolerated"]).mustBeHeld(isHeld).checkBatches("n1 | n2")
+	})
+}
+
 // leavesCluster is a reboot from which the node does not return.
 var leavesCluster change = func(f *fleet, node string) {
 	f.after(minHealthyTime/2, func() { f.Leave(node) })
@@ -39,7 +78,7 @@ var leavesCluster change = func(f *fleet, node string) {
 func TestRollbackCountsANodeThatItsRunDroveAway(t *testing.T) {
 	t.Parallel()
 	const isHeld = "zk can't spare n1, because it serves on only 2 of 3 nodes (n2 has left the catalog): " +
-		"get n2 back, or in a quorum, add a replacement; otherwise accept an outage"
+		"get n2 back, or in a quorum, replace it; otherwise accept an outage"
 	losesSecond := func(f *fleet) {
 		f.on("v1", leavesCluster.script(), "n2")
 		f.patch("patch", oneByOne).mustFail(consulexec.ErrHalted).checkBatches("n1 | n2")
