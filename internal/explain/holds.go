@@ -16,7 +16,7 @@ func describeHolds(cfg *settings.Settings, shortage *rollout.Shortage) string {
 	if shortage.Repairers != nil {
 		advice = howToRepairFirst(cfg, shortage) + "; or " + advice
 	}
-	advice += "; otherwise accept an outage, and " + howToTakeHeld(cfg, shortage.Held)
+	advice += "; otherwise accept an outage, and first " + howToTakeHeld(cfg, shortage.Held)
 
 	holds := joinFirst(listed(shortage.Holds, describeHold), MaxListedServices, "; ")
 	return describeHalt(shortage) + ": " + holds + ": " + advice
@@ -74,7 +74,7 @@ func remedies(cfg *settings.Settings, holds []rollout.Hold) []string {
 		steps = append(steps, "repair what is out")
 	}
 	if names := namesFor(rollout.BringBack); names != "" {
-		steps = append(steps, "get "+names+" back, or in a quorum, add a replacement")
+		steps = append(steps, "get "+names+" back, or in a quorum, replace it")
 	}
 	if lacksServer {
 		steps = append(steps, "restore or add a server")
