@@ -98,9 +98,43 @@ var corners = []string{
 	"workload=repeat, limits=all services in turn, selection=held nodes first, fleet=dead partner",
 	"workload=repeat, limits=all services without floors, selection=names",
 
+	// The call that follows the one for the held nodes would select the whole datacenter.
+	"workload=repeat, limits=all services in turn, selection=held nodes without selector",
+	"workload=repeat, limits=all services in turn, selection=held nodes without selector, exclusion=servers",
+	"workload=repeat, limits=all services in turn, selection=held nodes without selector, exclusion=filter",
+
+	// Only a lone 100% takes an intact service whole.
+	"limits=all services, fleet=intact",
+	"limits=all services at once, fleet=intact",
+	"limits=all services at once, fleet=dead member",
+
+	// Four servers are what autopilot has left of five.
+	"limits=all services by most, fleet=four servers",
+	"limits=all services at once, fleet=four servers",
+
+	// A rollback does not watch the service that its deploy has repaired, but has to keep its floor.
+	"workload=rollback, limits=all services by most, fleet=member is repaired",
+	"workload=rollback, limits=all services in turn, fleet=partner of web-2 is repaired, " +
+		"fault=agent crashes, at=second call",
+
+	// A member of a quorum has left the catalog before a rollback. It counts as out, even for a service that
+	// was dead, unless its deploy ended with the node verified, as in the last of these trials.
+	"workload=rollback, limits=all services in turn, fleet=web-2 is a member, " +
+		"fault=node leaves, at=command of web-2",
+	"workload=rollback, limits=all services in turn, later=without web-2, fleet=web-2 is a member, " +
+		"fault=node leaves, at=exit of web-2",
+	"workload=rollback, limits=all services in turn, later=without web-2, fleet=web-2 is a dead member, " +
+		"fault=node leaves, at=exit of web-2, second-fault=two agents crash, second-at=second call",
+	"workload=rollback, limits=all services in turn, later=without web-2, fleet=web-2 is a member, " +
+		"fault=node leaves, at=command of web-4",
+	"workload=rollback, limits=all services in turn, later=without web-2, fleet=web-2 is a member, " +
+		"fault=node leaves, at=second call",
+
 	// The floor would allow more than a quarter, or the order given keeps a batch small.
 	"limits=all services by three, fleet=full disks",
 	"limits=all services by three, selection=names out of order, fleet=intact",
+
+	// A floor holds the first node of a list, and the command would repair the service on a later one.
 	"limits=all services in turn, selection=names out of order, fleet=member is repaired",
 
 	// Services die after their first wait: early enough for a later wait, or only for the last.

@@ -32,6 +32,21 @@ var fleets = withRandomFleets(map[string]fleet{
 	"server is down":     {services: quorums, down: []string{"web-9"}},
 	"full disks":         {services: quorums, diskFull: []string{"web-5", "web-6", "web-7"}},
 	"two servers":        {services: map[string][]string{"web-5": {servers}}},
+	"four servers": {
+		services: map[string][]string{"web-5": {servers}, "web-6": {servers}, "web-7": {servers}},
+	},
+	"web-2 is a member": {services: map[string][]string{"web-1": {"zk"}, "web-2": {"zk"}, "web-3": {"zk"}}},
+	"web-2 is a dead member": {
+		services: map[string][]string{
+			"db": {"zk"}, "web-2": {"zk"}, "web-3": {"zk"}, "web-5": {"zk"}, "web-6": {"zk"},
+		},
+		dead: map[string][]string{"web-2": {"zk"}},
+	},
+	"partner of web-2 is repaired": {
+		services:   map[string][]string{"web-2": {"sql"}, "web-5": {"sql"}},
+		dead:       map[string][]string{"web-5": {"sql"}},
+		isRepaired: true,
+	},
 	"dead partner": {
 		services: map[string][]string{"web-1": {"sql"}, "web-5": {"sql"}},
 		dead:     map[string][]string{"web-5": {"sql"}},
@@ -88,7 +103,7 @@ func randomFleet(random *rand.Rand) fleet {
 		}
 	}
 	further := largeProduction[len(production):]
-	for _, node := range choose(further, 2*random.IntN(3)) {
+	for _, node := range choose(further, random.IntN(len(further)+1)) {
 		f.services[node] = append(f.services[node], servers)
 	}
 

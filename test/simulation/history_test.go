@@ -76,6 +76,15 @@ func (e *execution) hasSucceededBy(t instant) bool {
 	return e != nil && e.until <= t && e.exitCode == 0 && !e.wasKilled
 }
 
+// hasPrintedAroundGap reports whether got is a beginning of the command's output, followed by a later part.
+func (e *execution) hasPrintedAroundGap(got string) bool {
+	n := 0
+	for n < min(len(got), len(e.output)) && got[n] == e.output[n] {
+		n++
+	}
+	return strings.Contains(e.output[n:], got[n:])
+}
+
 // A problem is something that is wrong with a node.
 type problem struct {
 	period

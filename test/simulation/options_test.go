@@ -89,6 +89,12 @@ const mistypedName = "wbe-4"
 
 var firstStage = []string{"web-1", "web-2"}
 
+var heldNodes = selection{
+	nodes:       firstStage,
+	options:     options{consulexec.WithNodes(firstStage...)},
+	liftsFloors: true,
+}
+
 var selections = map[string]selection{
 	"service": {byService: true},
 	"regexp":  {nodes: largeProduction, options: options{consulexec.WithNodeRegexp("^web")}},
@@ -111,11 +117,8 @@ var selections = map[string]selection{
 		listsNodes: true,
 		byName:     true,
 	},
-	"held nodes first": {
-		first: &selection{
-			nodes: firstStage, options: options{consulexec.WithNodes(firstStage...)}, liftsFloors: true,
-		},
-	},
+	"held nodes first":            {first: &heldNodes, options: options{consulexec.WithNodeRegexp(".")}},
+	"held nodes without selector": {first: &heldNodes},
 	"names with a typo": {
 		nodes:   []string{"web-1", "web-2", "web-3", mistypedName},
 		options: options{consulexec.WithNodes("web-1", "web-2", "web-3", mistypedName)},
@@ -156,13 +159,15 @@ type exclusion struct {
 	nodes    []string
 	service  string // its nodes in a mixed fleet are excluded too
 	noReplay bool   // it only keeps them from sending their output again
+
+	isSelector bool // it says which nodes to take, rather than which to leave out
 }
 
 var exclusions = map[string]exclusion{
 	"servers": {nodes: []string{"web-4"}, service: servers, option: consulexec.WithoutServers()},
 	"name":    {nodes: []string{"web-3"}, option: consulexec.WithoutNodes("web-3")},
-	"regexp":  {nodes: []string{"web-3"}, option: consulexec.WithNodeRegexp("[^3]$")},
-	"filter":  {nodes: []string{"web-3"}, option: consulexec.WithFilter(`Node != "web-3"`)},
+	"regexp":  {nodes: []string{"web-3"}, option: consulexec.WithNodeRegexp("[^3]$"), isSelector: true},
+	"filter":  {nodes: []string{"web-3"}, option: consulexec.WithFilter(`Node != "web-3"`), isSelector: true},
 }
 
 // laterOptions are added by the calls after the first.
@@ -215,11 +220,16 @@ var limitRows = map[string]limits{
 	"all services in turn":        {batches: []string{"1"}, allServices: true},
 	"all services of many nodes":  {batches: []string{"1", "100%"}, allServices: true, extraNodes: 100},
 	"all services by three":       {batches: []string{"3"}, allServices: true, maxFailures: 3},
+	"all services by most":        {batches: []string{"80%"}, allServices: true},
+	"all services at once":        {batches: []string{"100%"}, allServices: true},
 	"all services without floors": {batches: []string{"1", "60%"}, allServices: true, liftsFloors: true},
 }
 
 func (l limits) waitsForService() bool { return l.floor != "" }
 func (l limits) waitsForHealth() bool  { return l.waitsForService() || l.allServices }
+
+// takesAllAtOnce reports whether 100% is the only size of the batches.
+func (l limits) takesAllAtOnce() bool { return len(l.batches) == 1 && l.batches[0] == "100%" }
 
 // failureLimit returns the limit that applies, or 0 if there is none.
 func (l limits) failureLimit() int {
@@ -313,6 +323,13 @@ func (tr trial) hasFloors(c *call) bool { return tr.limits.allServices && !tr.li
 // hasNames reports whether a call has WithNodes. Each such list is short enough to be an order.
 func (tr trial) hasNames(c *call) bool {
 	return c.release != rollback && (tr.selection.byName || c.number == 1 && tr.selection.first != nil)
+}
+
+// dropsNamesWithoutSelector reports whether a call omits the names with which the first call has lifted the
+// floors, and has no selector in their place.
+func (tr trial) dropsNamesWithoutSelector(c *call) bool {
+	followsHeldNodes := tr.selection.first == &heldNodes && c.release == firstRelease && c.number > 1
+	return followsHeldNodes && tr.selection.options == nil && !tr.exclusion.isSelector
 }
 
 // matchedBy returns the nodes that a call's selection matches, whatever other options exclude.

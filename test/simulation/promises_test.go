@@ -74,9 +74,11 @@ var allPromises = []promise{
 	lastWaitFindsLateDeaths,
 	healthWaitListsOnlyUnverifiedNodes,
 	eachServiceKeepsItsFloor,
+	loneSizeOfAllTakesIntactServices,
 	onlyHeldNodesRemainAtFloor,
 	heldNodesHaltWithTheirError,
 	liftedFloorsObligeNoCall,
+	droppedNamesNeedASelector,
 	batchHoldsAQuarterOfEachService,
 	keepsTheOrderGiven,
 
@@ -253,7 +255,12 @@ func outputIsCompleteOrFlagged(c *checker, h *history) {
 			continue
 		}
 		got := string(report.Output)
-		c.require(strings.HasPrefix(e.output, got), "%v, with output that it has not printed", report)
+		wasPrinted := strings.HasPrefix(e.output, got)
+		if c.except(e.call.lostKeys && report.OutputMissing,
+			"NodeResult.OutputMissing: some output never reached this call") {
+			wasPrinted = e.hasPrintedAroundGap(got)
+		}
+		c.require(wasPrinted, "%v, with output that it has not printed", report)
 
 		hasEnded := report.State.Exited() || report.State == consulexec.StateKilled
 		isAtLimit := h.extra.maxOutput > 0 && len(got) == h.extra.maxOutput && report.Truncated
@@ -363,6 +370,8 @@ func failureHasACause(c *checker, h *history) {
 				"NodeResult.Err: a node that succeeded has one if output is missing") ||
 			c.except(h.isWaitRefused(), "WithMinHealthyTime: A new run fails with an *OptionError") ||
 			c.except(call.dropsSafeguard > 0, "Safeguards: A call that omits a safeguard runs nothing") ||
+			c.except(h.dropsNamesWithoutSelector(call),
+				"Safeguards: A later call may omit those names only if it has a selector") ||
 			c.except(call.from > idTTL, "Expiry: An ID expires") ||
 			c.except(hasWrittenOff,
 				"Nodes that never come back: so a rollout needs a higher WithMaxFailures") ||
@@ -1099,8 +1108,9 @@ func healthWaitListsOnlyUnverifiedNodes(c *checker, h *history) {
 
 func eachServiceKeepsItsFloor(c *checker, h *history) {
 	c.promises("Without a service: A batch leaves half of each service's nodes serving, rounded up, or " +
-		"four if that is less. A service of one node has no floor. If the sizes include 100%, neither " +
-		"has a service that is out nowhere.")
+		"four if that is less. A service of one node has no floor. If 100% is the only size, neither " +
+		"has a service that is out nowhere. An even number of Consul's servers counts as one more. In a " +
+		"rollback, a node that the undone run left unverified, and that has left the catalog, is out.")
 	if !h.limits.allServices {
 		return
 	}
@@ -1111,18 +1121,41 @@ func eachServiceKeepsItsFloor(c *checker, h *history) {
 		}
 		for _, service := range h.servicesIn(b) {
 			taken := h.takenFrom(b, service)
-			if c.except(len(taken) == 0,
-				"Without a service: A node costs only the watched services that serve there") {
+			holdable := where(taken, func(e *execution) bool {
+				return !c.except(h.mayUndoAdditionOf(e, service),
+					"Without a service: A service that the undone run added holds nothing.")
+			})
+			if c.except(len(holdable) == 0,
+				"Without a service: A floor holds a node only for a service that serves there.") {
 				continue
 			}
-			serving := h.mostServing(b, service) - len(taken)
+			serving := h.mostServing(b, service) - len(holdable)
 			floor := h.leastFloor(b, service)
 			c.require(serving >= floor, "%v has left %d nodes of %s, want %d", b, serving, service, floor)
 		}
 	}
 }
 
-// Without this promise, a library that halts at any damage would keep the one above.
+func loneSizeOfAllTakesIntactServices(c *checker, h *history) {
+	c.promises("Without a service: If 100% is the only size, a service that is out nowhere has no floor.")
+	if !h.limits.allServices || !h.limits.takesAllAtOnce() || len(h.problems) > 0 ||
+		c.except(len(h.providersOf(servers))%2 == 0,
+			"Without a service: An even number of Consul's servers counts as one more.") {
+		return
+	}
+
+	for _, b := range h.batches() {
+		if b.call.number != 1 {
+			continue
+		}
+		waiting := where(h.selectedBy(b.call), func(node string) bool {
+			return node != mistypedName && !h.hasHadItsTurn(b, node)
+		})
+		c.require(len(waiting) == 0, "%v has left out %s", b, waiting)
+	}
+}
+
+// Without this promise, a library that halts at any damage would keep eachServiceKeepsItsFloor.
 func onlyHeldNodesRemainAtFloor(c *checker, h *history) {
 	c.promises("Without a service: Held nodes wait while others go. If only they remain, the run waits " +
 		"and halts with ErrMinAvailable.")
@@ -1133,20 +1166,18 @@ func onlyHeldNodesRemainAtFloor(c *checker, h *history) {
 		}
 
 		skipped := call.nodesIn(consulexec.StateSkipped)
-		free := where(skipped, func(node string) bool {
-			return len(h.servicesThatMayHold(call, node, lastDecisionOf(call))) == 0
+		held := where(skipped, func(node string) bool {
+			return len(h.servicesThatMayHold(call, node, lastDecisionOf(call))) > 0
 		})
-		c.require(len(free) < len(skipped), "%v has halted, but no floor holds any of %s", call, skipped)
-		if c.except(h.hasNames(call),
-			"Without a service: If a floor holds the very next node, only nodes on which that service "+
-				"is out go ahead of it.") {
-			continue
-		}
+		c.require(len(held) > 0, "%v has halted, but no floor holds any of %s", call, skipped)
 
-		up := where(free, func(node string) bool {
-			return !h.wasEver(node, unreachable|inMaintenance, call.period)
+		free := where(skipped, func(node string) bool {
+			isAhead := func(other string) bool { return h.mayComeBefore(call, other, node) }
+			return !slices.Contains(held, node) && !h.wasEver(node, unreachable|inMaintenance, call.period) &&
+				!c.except(h.hasNames(call) && slices.ContainsFunc(held, isAhead),
+					"Without a service: With WithNodes, no node overtakes one that a floor holds.")
 		})
-		c.require(len(up) == 0, "%v has skipped %s, which no floor holds", call, up)
+		c.require(len(free) == 0, "%v has skipped %s, which no floor holds", call, free)
 	}
 }
 
@@ -1176,9 +1207,28 @@ func liftedFloorsObligeNoCall(c *checker, h *history) {
 	}
 
 	for _, call := range h.returned(runFunction) {
-		if h.hasFloors(call) && call.dropsSafeguard == 0 {
-			c.require(!errors.As(call.err, new(*consulexec.SafeguardError)), "%v was refused", call)
+		if !h.hasFloors(call) || call.dropsSafeguard > 0 ||
+			c.except(h.dropsNamesWithoutSelector(call),
+				"Safeguards: A later call may omit those names only if it has a selector") {
+			continue
 		}
+		c.require(!errors.As(call.err, new(*consulexec.SafeguardError)), "%v was refused", call)
+	}
+}
+
+func droppedNamesNeedASelector(c *checker, h *history) {
+	c.promises("Safeguards: A later call may omit those names only if it has a selector other than " +
+		"WithoutServers.")
+
+	for _, call := range h.returned(runFunction) {
+		earlier := h.startsOf(call.release, call.from)
+		if !h.dropsNamesWithoutSelector(call) || len(earlier) == 0 || earlier[0].call.number != 1 {
+			continue
+		}
+
+		// The error may be another than a *SafeguardError, such as that of a stopped ID.
+		started := where(h.executions, func(e *execution) bool { return e.call == call })
+		c.require(call.err != nil && len(started) == 0, "%v was not refused, and started %v", call, started)
 	}
 }
 
@@ -1201,31 +1251,23 @@ func batchHoldsAQuarterOfEachService(c *checker, h *history) {
 }
 
 func keepsTheOrderGiven(c *checker, h *history) {
-	c.promises("Without a service: With WithNodes, the first node that does not fit ends the batch.")
+	c.promises("Without a service: With WithNodes, the first node that does not fit ends the batch, even " +
+		"if a floor holds that node.")
 
 	for _, b := range h.batches() {
 		if !h.limits.allServices || !h.hasNames(b.call) {
 			continue
 		}
 		soFar := between(b.call.from, b.at)
-		choice := h.choiceOf(b)
 
 		for _, e := range b.starts {
-			waiting := h.waitingBefore(b, e)
-			mayRepair := slices.ContainsFunc(waiting, func(next string) bool {
-				isOut := func(service string) bool { return h.mayBeOut(b.call, e.node, service, choice) }
-				return slices.ContainsFunc(h.servicesThatMayHold(b.call, next, choice), isOut)
-			})
-			if c.except(mayRepair,
-				"Without a service: If a floor holds the very next node, only nodes on which that "+
-					"service is out go ahead of it.") ||
-				c.except(h.wasEver(e.node, nodeOutOfService, soFar),
-					"Rollouts: nodes that are out of service go first") ||
+			if c.except(h.wasEver(e.node, nodeOutOfService, soFar),
+				"Rollouts: nodes that are out of service go first") ||
 				c.except(h.previousOnNode(e) != nil, "Suspects: The suspect goes first") {
 				continue
 			}
 
-			overtaken := where(waiting, func(node string) bool {
+			overtaken := where(h.waitingBefore(b, e), func(node string) bool {
 				mayBeDown := node == mistypedName || h.wasEver(node, unreachable, between(0, b.at)) ||
 					h.mayHaveFailed(b.call, node, b.at)
 				return !h.hasHadItsTurn(b, node) &&

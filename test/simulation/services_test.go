@@ -116,11 +116,11 @@ func (h *history) mayHaveFailed(c *call, node string, t instant) bool {
 
 // serviceFloor returns the floor of a service with this many nodes.
 func (h *history) serviceFloor(service string, total int, isOutAnywhere bool) int {
-	if service == servers && total == 2 {
-		total = 3
+	if service == servers && total%2 == 0 {
+		total++
 		isOutAnywhere = true
 	}
-	if total == 1 || !isOutAnywhere && slices.Contains(h.limits.batches, "100%") {
+	if total == 1 || !isOutAnywhere && h.limits.takesAllAtOnce() {
 		return 0
 	}
 	return min(numNodes("50%", total), 4)
@@ -129,7 +129,7 @@ func (h *history) serviceFloor(service string, total int, isOutAnywhere bool) in
 // leastFloor returns the lowest floor that a service may have had for a batch.
 func (h *history) leastFloor(b *batch, service string) int {
 	counted := where(h.providersOf(service), func(node string) bool {
-		mayBeGone := h.wasEver(node, left, between(b.call.from, b.at))
+		mayBeGone := h.wasEver(node, left, between(b.call.from, b.at)) && !h.mustMiss(b, node, service)
 		if service == "web" && h.wasEver(node, serviceMissing, between(b.call.from, b.at)) {
 			isOwed := h.hasFailedBefore(b, node) && b.call.release != rollback &&
 				h.hadPassingService(h.executionOf(b.call.release, node))
@@ -143,21 +143,83 @@ func (h *history) leastFloor(b *batch, service string) int {
 	return h.serviceFloor(service, len(counted), isOutAnywhere)
 }
 
-// takenFrom returns the starts of a batch on whose nodes a service was certainly serving, and watched.
+// mustMiss reports whether the call of a batch must count a service as out on a node, if that node has left
+// the catalog.
+func (h *history) mustMiss(b *batch, node, service string) bool {
+	undone := h.undoneOn(b.call, node)
+	return undone != nil && h.isInBaseline(undone, service) && h.isLeftUnverified(undone, b.call)
+}
+
+// undoneOn returns the command on a node that a call rolls back, or nil.
+func (h *history) undoneOn(c *call, node string) *execution {
+	if c.release != rollback {
+		return nil
+	}
+	return h.executionOf(h.lastDeploy(), node)
+}
+
+// isInBaseline reports whether the node of e certainly had a service before its batch, dead or alive.
+func (h *history) isInBaseline(e *execution, service string) bool {
+	mayBeMissing := service == "web" && h.wasEver(e.node, serviceMissing, e.beforeBatch())
+	return service != servers && h.provides(e.node, service) && !mayBeMissing
+}
+
+// isLeftUnverified reports whether the run of e certainly left its node unverified for a later call.
+func (h *history) isLeftUnverified(e *execution, later *call) bool {
+	if !h.hasPassedWait(e, between(0, later.from)) {
+		return true
+	}
+
+	// A node that fails in a later wait loses its verification.
+	n, isKnown := h.lastStatusOf(e, later.from)
+	return isKnown && n.State == consulexec.StateFailed
+}
+
+// lastStatusOf returns what the last status of the run of e has said about its node by t.
+func (h *history) lastStatusOf(e *execution, t instant) (n consulexec.NodeResult, isKnown bool) {
+	for _, s := range slices.Backward(h.statuses) {
+		if s.ID != e.release || s.at > t {
+			continue
+		}
+		for _, n := range s.Nodes {
+			if n.Node == e.node {
+				return n, true
+			}
+		}
+		break
+	}
+	return n, false
+}
+
+// isForgotten reports whether a node has left the catalog before a call, which has no reason to miss it.
+func (h *history) isForgotten(c *call, node string) bool {
+	if !h.wasAlways(node, left, c.period) || h.executionOf(c.release, node) != nil {
+		return false
+	}
+
+	undone := h.undoneOn(c, node)
+	if undone == nil {
+		return !h.hasRunDeploy(node)
+	}
+	n, isKnown := h.lastStatusOf(undone, c.from)
+	return isKnown && n.State == consulexec.StateSucceeded
+}
+
+// takenFrom returns the starts of a batch on whose nodes a service was certainly serving.
 func (h *history) takenFrom(b *batch, service string) []*execution {
 	return where(b.starts, func(e *execution) bool {
-		// A rollback watches what its deploy has watched.
-		since := h.choiceOf(b).from
-		if e.release == rollback {
-			since = 0
-		}
-
 		outages := h.outagesOf(e.node, service)
 		beforeGate := between(h.choiceOf(b).from, b.lastPoll().from)
 		wasDrainedBefore := h.wasEver(e.node, drained, beforeGate) && service != servers
 		return h.provides(e.node, service) && !wasDrainedBefore &&
-			!outages.without(drained).touch(between(since, b.at))
+			!outages.without(drained).touch(h.choiceOf(b))
 	})
+}
+
+// mayUndoAdditionOf reports whether e rolls back a command that may have added a service to its node.
+func (h *history) mayUndoAdditionOf(e *execution, service string) bool {
+	undone := h.undoneOn(e.call, e.node)
+	return undone != nil && service != servers && !h.isInBaseline(undone, service)
 }
 
 // mostServing returns how many nodes may have served a service when a batch began, including its own.
@@ -186,7 +248,9 @@ func (h *history) servicesThatMayHold(c *call, node string, during period) []str
 			return false
 		}
 
-		providers := h.providersOf(service)
+		providers := where(h.providersOf(service), func(other string) bool {
+			return !h.isForgotten(c, other)
+		})
 		out := where(providers, func(other string) bool { return h.mayBeOut(c, other, service, during) })
 		serving := len(providers) - len(out)
 		if slices.Contains(out, node) {
@@ -254,8 +318,23 @@ func (h *history) waitingBefore(b *batch, e *execution) []string {
 	})
 }
 
+// mayComeBefore reports whether the turn of a node may precede that of another, in a call with WithNodes.
+func (h *history) mayComeBefore(c *call, node, other string) bool {
+	order := h.selectedBy(c)
+	mayBeSuspect := slices.ContainsFunc(h.starts(), func(e *execution) bool {
+		return e.node == node && e.release != c.release
+	})
+	return slices.Index(order, node) < slices.Index(order, other) || mayBeSuspect ||
+		h.wasEver(node, nodeOutOfService, c.period)
+}
+
 // hasHadItsTurn reports whether a node was in a batch of the run, up to b. It may have missed its job.
 func (h *history) hasHadItsTurn(b *batch, node string) bool {
+	// A callback that blocks, and then a slow Consul, may delay the event of b by more than blockedTime.
+	if e := h.executionOf(b.call.release, node); slices.Contains(b.starts, e) && e.sentAt == b.at {
+		return true
+	}
+
 	reportedBy := b.starts[0].from
 	if b.call.hasBlocked {
 		reportedBy += blockedTime
