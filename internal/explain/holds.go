@@ -74,7 +74,7 @@ func remedies(cfg *settings.Settings, holds []rollout.Hold) []string {
 		steps = append(steps, "repair what is out")
 	}
 	if names := namesFor(rollout.BringBack); names != "" {
-		steps = append(steps, "get "+names+" back, or in a quorum, replace it")
+		steps = append(steps, "get "+names+" back, or in a quorum, replace what has left")
 	}
 	if lacksServer {
 		steps = append(steps, "restore or add a server")

@@ -115,8 +115,9 @@ func (m *member) entries(resident *resident, willSucceed bool) []entry {
 	}
 
 	isOwed := m.owesServices()
+	isGone := m.HasFailed() && !resident.hasAgent // then all its services are out; see census.expectIfGone
 	for _, need := range m.services.Needs {
-		if !need.isWatched() {
+		if !need.isWatched() && !isGone {
 			continue
 		}
 

@@ -63,7 +63,6 @@ func (r *Rollout) Restore(history History, now time.Time) {
 
 		if (isAckNew || isRetracted || isFailureNew) && r.members.watchesServices {
 			m.services = recorded.Services
-			r.Health.census.expectIfGone(n.Name, recorded.Services)
 		}
 
 		// This call may have revoked the verification, and not saved that yet.

@@ -71,7 +71,9 @@ func TestHaltAdvisesOnlyWhatWouldHelp(t *testing.T) {
 		f.patch("patch").mustFail(consulexec.ErrHalted)
 		f.Leave("n1")
 
-		f.patch("patch", consulexec.WithMaxFailures(2)).checkAdvice("get n1 back, or in a quorum, replace it")
+		held := f.patch("patch", consulexec.WithMaxFailures(2))
+
+		held.checkAdvice("get n1 back, or in a quorum, replace what has left")
 	})
 	runOnLayout(t, "a later node that is held too", "db,mq! db!,mq", func(_ *testing.T, f *fleet) {
 		f.patch("patch", named("n1 n2")).mustBeHeld("(critical on n1): " + repair)

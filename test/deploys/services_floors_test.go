@@ -391,7 +391,8 @@ func TestCallThatOmitsTheNamesOfLiftedFloorsNeedsASelector(t *testing.T) {
 	)
 	withoutServers := consulexec.WithoutServers() // which is no selector here
 	call := func(f *fleet, more ...consulexec.Option) *call {
-		return f.start("patch", "v1", slices.Concat(waitsForHealth, options{oneByOne, withoutServers}, more)...)
+		opts := slices.Concat(waitsForHealth, options{oneByOne, withoutServers}, more)
+		return f.start("patch", "v1", opts...)
 	}
 	takesHeld := options{named("n1"), liftsFloors}
 

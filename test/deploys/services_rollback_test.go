@@ -2,9 +2,11 @@ package deploys
 
 import (
 	"testing"
+	"time"
 
 	"github.com/consulexec/consulexec"
 	"github.com/consulexec/consulexec/exectest"
+	"github.com/consulexec/consulexec/internal/testsupport/testutil"
 )
 
 // This file tests what the floors of a rollback learn from the run that it undoes.
@@ -70,6 +72,30 @@ func TestDeadMemberThatLeavesInItsTurnStaysOut(t *testing.T) {
 	})
 }
 
+func TestNodeThatLeavesWithoutFailingHoldsNothing(t *testing.T) {
+	t.Parallel()
+	runOnLayout(t, "before it acknowledges", "- db db", func(_ *testing.T, f *fleet) {
+		scalesIn := testutil.OnBatch(func(_ int, batch []string) {
+			if batch[0] == "n2" {
+				f.Leave("n2")
+			}
+		})
+
+		f.patch("patch", oneByOne, withoutDown, scalesIn).mustSucceed()
+
+		f.checkReleases("v1 v0 v1")
+	})
+	runOnLayout(t, "and returns after its job has ended", "a,job - - job", func(_ *testing.T, f *fleet) {
+		f.on("v1", change(func(f *fleet, _ string) {
+			f.provideOn("n1", "a")
+			f.Leave("n1")
+			f.after(3*time.Second, func() { f.StartAgent("n1") })
+		}).script(), "n2")
+
+		f.patch("patch", oneByOne).mustSucceed()
+	})
+}
+
 // leavesCluster is a reboot from which the node does not return.
 var leavesCluster change = func(f *fleet, node string) {
 	f.after(minHealthyTime/2, func() { f.Leave(node) })
@@ -78,7 +104,7 @@ var leavesCluster change = func(f *fleet, node string) {
 func TestRollbackCountsANodeThatItsRunDroveAway(t *testing.T) {
 	t.Parallel()
 	const isHeld = "zk can't spare n1, because it serves on only 2 of 3 nodes (n2 has left the catalog): " +
-		"get n2 back, or in a quorum, replace it; otherwise accept an outage"
+		"get n2 back, or in a quorum, replace what has left; otherwise accept an outage"
 	losesSecond := func(f *fleet) {
 		f.on("v1", leavesCluster.script(), "n2")
 		f.patch("patch", oneByOne).mustFail(consulexec.ErrHalted).checkBatches("n1 | n2")
