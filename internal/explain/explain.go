@@ -6,8 +6,8 @@
 //   - summary.go summarizes the nodes for the error of a run, as in "2 of 8 nodes failed".
 //   - run.go describes the problems of a run as a whole, such as a limit that halted it.
 //   - health.go contains the warnings about health checks and about nodes that a call leaves out.
-//   - floor.go describes a halt at a floor, the minimum number of healthy nodes. holds.go does so for
-//     a run that watches all services.
+//   - floor.go describes a halt at a floor, the minimum number of healthy nodes. pools.go does so for
+//     the nodes of a tag, and holds.go for a run that watches all services.
 //   - filter.go contains the messages about nodes for which a filter has no answer.
 //   - safeguards.go explains why a call is refused if it omits a safeguard, such as a selector or a
 //     limit, that an earlier call used.
