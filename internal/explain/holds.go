@@ -16,10 +16,46 @@ func describeHolds(cfg *settings.Settings, shortage *rollout.Shortage) string {
 	if shortage.Repairers != nil {
 		advice = howToRepairFirst(cfg, shortage) + "; or " + advice
 	}
-	advice += "; otherwise accept an outage, and first " + howToTakeHeld(cfg, shortage.Held)
 
-	holds := joinFirst(listed(shortage.Holds, describeHold), MaxListedServices, "; ")
+	// A check that shows a role looks like a broken instance, and the other steps would remove a healthy one.
+	if slices.ContainsFunc(shortage.Holds, hasCriticalCheck) {
+		advice = `if a check shows a role, see "Roles" in docs/rolling-deploys.md; else ` + advice
+	}
+
+	// Nobody can accept the outage of a service that the message does not name.
+	numNamed := numHoldsToName(shortage.Holds)
+	offered := beforeFirstHeldBy(shortage.Holds[numNamed:], shortage.Held)
+	advice += "; otherwise accept an outage, and first " + howToTakeHeld(cfg, offered)
+
+	holds := joinFirst(listed(shortage.Holds, describeHold), numNamed, "; ")
 	return describeHalt(shortage) + ": " + holds + ": " + advice
+}
+
+func hasCriticalCheck(hold rollout.Hold) bool {
+	return slices.ContainsFunc(hold.Out, func(n rollout.OutNode) bool { return n.Outage == rollout.Critical })
+}
+
+// numHoldsToName returns how many of the holds a message names. Those include all holds on the first
+// held node, which come first.
+func numHoldsToName(holds []rollout.Hold) int {
+	n := min(len(holds), MaxListedServices)
+	for n < len(holds) && holds[n].Held[0] == holds[0].Held[0] {
+		n++
+	}
+	return n
+}
+
+// beforeFirstHeldBy returns the names up to the first that any of the holds applies to.
+func beforeFirstHeldBy(holds []rollout.Hold, names []string) []string {
+	if len(holds) == 0 {
+		return names
+	}
+
+	// Holds are in the order of the first node that each holds.
+	if i := slices.Index(names, holds[0].Held[0]); i >= 0 {
+		return names[:i]
+	}
+	return names
 }
 
 func describeHold(hold rollout.Hold) string {
@@ -92,8 +128,10 @@ func remedies(cfg *settings.Settings, holds []rollout.Hold) []string {
 		removals = append(removals, "if a machine is gone permanently ("+names+"), "+howToRemove(cfg))
 	}
 	if removals != nil {
-		// Two survivors of a quorum of three would look like an intact pair.
-		steps = append(steps, strings.Join(removals, "; ")+", but replace a member of a quorum first")
+		// Two survivors of a quorum of three would look like an intact pair, and the survivor of a pair
+		// would have no floor.
+		const replaceFirst = ", but replace a member of a quorum or a pair first"
+		steps = append(steps, strings.Join(removals, "; ")+replaceFirst)
 	}
 	return steps
 }

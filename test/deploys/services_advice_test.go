@@ -11,6 +11,9 @@ import (
 
 // This file tests that a halt at the floors of the services gives only the advice that applies.
 
+// rolesOr begins the advice if a check is critical.
+const rolesOr = `if a check shows a role, see "Roles" in docs/rolling-deploys.md; else `
+
 // checkAdvice checks the steps that a halt lists between its reasons and its last resort.
 func (c *call) checkAdvice(steps string) {
 	c.t.Helper()
@@ -24,13 +27,13 @@ func TestHaltAdvisesOnlyWhatWouldHelp(t *testing.T) {
 		deregister = "; if an instance is gone permanently (n2), deregister it"
 		remove     = `; if a machine is gone permanently (n2), remove it with ` +
 			`"consul force-leave -prune NODE" through an agent in its datacenter`
-		replace = ", but replace a member of a quorum first"
+		replace = ", but replace a member of a quorum or a pair first"
 	)
 	withoutSecond := consulexec.WithoutNodes("n2")
 	dies := change(func(f *fleet, node string) { f.after(minHealthyTime/2, func() { f.KillAgent(node) }) })
 
 	runOnLayout(t, "a critical instance", "db db!", func(_ *testing.T, f *fleet) {
-		f.patch("patch").checkAdvice(repair + deregister + replace)
+		f.patch("patch").checkAdvice(rolesOr + repair + deregister + replace)
 
 		f.SetServices("n2")
 		f.patch("patch").mustSucceed()
@@ -38,7 +41,7 @@ func TestHaltAdvisesOnlyWhatWouldHelp(t *testing.T) {
 	runOnLayout(t, "a critical node", "db db", func(_ *testing.T, f *fleet) {
 		f.SetHealth("n2", "", api.HealthCritical)
 
-		f.patch("patch", withoutSecond).checkAdvice(repair)
+		f.patch("patch", withoutSecond).checkAdvice(rolesOr + repair)
 	})
 	runOnLayout(t, "a dead machine", "db db", func(_ *testing.T, f *fleet) {
 		f.KillAgent("n2")
@@ -57,7 +60,7 @@ func TestHaltAdvisesOnlyWhatWouldHelp(t *testing.T) {
 		f.on("v1", killsDB.script(), "n2")
 		f.patch("patch", named("n2 n1")).mustFail(consulexec.ErrHalted)
 
-		f.patch("patch", named("n2 n1"), withoutSecond).checkAdvice(repair)
+		f.patch("patch", named("n2 n1"), withoutSecond).checkAdvice(rolesOr + repair)
 	})
 	runOnLayout(t, "a failed node that serves", "db db", func(_ *testing.T, f *fleet) {
 		f.on("v1", fails, "n1")
@@ -76,7 +79,7 @@ func TestHaltAdvisesOnlyWhatWouldHelp(t *testing.T) {
 		held.checkAdvice("get n1 back, or in a quorum, replace what has left")
 	})
 	runOnLayout(t, "a later node that is held too", "db,mq! db!,mq", func(_ *testing.T, f *fleet) {
-		f.patch("patch", named("n1 n2")).mustBeHeld("(critical on n1): " + repair)
+		f.patch("patch", named("n1 n2")).mustBeHeld("(critical on n1): " + rolesOr + repair)
 	})
 	t.Run("a missing server", func(t *testing.T) {
 		servers := nodeOptions{"n1": exectest.ConsulServer(), "n2": exectest.ConsulServer()}
@@ -96,5 +99,20 @@ func TestAdviceTakesHeldNodesOneAtATime(t *testing.T) {
 		f.patch("patch", inPairs).mustBeHeld(advice)
 
 		f.patch("patch", named("n1 n2"), oneByOne, liftsFloors).mustSucceed().checkBatches("n1 | n2")
+	})
+}
+
+func TestHaltOffersOnlyNodesWhoseServicesItNames(t *testing.T) {
+	t.Parallel()
+	const offer = "take just the held nodes with WithNodes"
+	runOnLayout(t, "many nodes", "a b c d e a,f b a!,b!,c!,d!,e!,f!", func(_ *testing.T, f *fleet) {
+		held := f.patch("patch", consulexec.WithoutNodes("n8"))
+
+		held.mustBeHeld("service e can't", "; and 1 more: ", offer+`("n1", "n2", "n3", "n4", "n5"),`)
+	})
+	runOnLayout(t, "many on the first", "a,b,c,d,e,f g a!,b!,c!,d!,e!,f!,g!", func(_ *testing.T, f *fleet) {
+		held := f.patch("patch", consulexec.WithoutNodes("n3"))
+
+		held.mustBeHeld("service a can't", "service f can't", "; and 1 more: ", offer+`("n1"),`)
 	})
 }

@@ -37,7 +37,7 @@ func TestNoNodeOvertakesAHeldNode(t *testing.T) {
 
 	runOnLayout(t, "not even the one that is to be repaired", layout, func(_ *testing.T, f *fleet) {
 		f.on("v1", repairsDB.script(), "n4")
-		const advice = "(critical on n4): if the command repairs the service, name n4 first in WithNodes; or"
+		const advice = "; else if the command repairs the service, name n4 first in WithNodes; or"
 		f.checkPatchIsHeld("n1", advice, inOrder...)
 
 		f.patch("patch", named("n4 n1 n2 n3 n5"), inPairs).mustSucceed().checkBatches("n4 | n2 n3 | n5")
