@@ -126,7 +126,7 @@ type Hold struct {
 
 	NumServing int
 	NumNodes   int // includes NumMissing
-	NumMissing int // Consul's servers that the catalog no longer lists
+	NumMissing int // 1 for Consul's servers if their number is even, and otherwise 0; see tally.setFloors
 
 	key checks.ServiceKey
 }

@@ -457,3 +457,15 @@ func TestFlappingPartnersDoNotCauseEndlessPolls(t *testing.T) {
 		patch.checkTakesLessThan(5 * 3 * minHealthyTime)
 	})
 }
+
+// Had the node left the catalog, its dead instance would still count as out.
+func TestDeadInstanceOfAFailedNodeMayBeDeregistered(t *testing.T) {
+	t.Parallel()
+	runOnLayout(t, "", "db! db", func(_ *testing.T, f *fleet) {
+		f.on("v1", fails, "n1")
+		f.patch("patch").mustFail(consulexec.ErrHalted)
+		f.SetServices("n1")
+
+		f.patch("patch", consulexec.WithMaxFailures(2)).mustFail().checkBatches("n2")
+	})
+}
