@@ -80,15 +80,21 @@ func (a *App) knownNodes(ctx context.Context) ([]string, error) {
 	return names, nil
 }
 
-// lookUp returns the nodes that selectors find in the catalog, whether alive or down.
+// lookUp is like findInCatalog, for the checks before a run. See onlyIfTransient.
 func (a *App) lookUp(ctx context.Context, selectors ...consulexec.Option) ([]string, error) {
+	names, err := a.findInCatalog(ctx, selectors...)
+	return names, onlyIfTransient(ctx, err)
+}
+
+// findInCatalog returns the nodes that selectors find in the catalog, whether alive or down.
+func (a *App) findInCatalog(ctx context.Context, selectors ...consulexec.Option) ([]string, error) {
 	exec, err := consulexec.New("true", append(a.connection(), selectors...)...)
 	if err != nil {
-		return nil, onlyIfTransient(ctx, err)
+		return nil, err
 	}
 	plan, err := selection(ctx, exec)
 	if err != nil {
-		return nil, onlyIfTransient(ctx, err)
+		return nil, err
 	}
 	return selectedNodes(plan), nil
 }

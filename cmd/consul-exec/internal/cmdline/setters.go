@@ -104,6 +104,12 @@ func (p *parser) setBatches(list string) error {
 	return nil
 }
 
+func (p *parser) setMinAvailable(floor string) {
+	n, err := strconv.Atoi(strings.TrimSuffix(floor, "%"))
+	p.cfg.LiftsFloors = err == nil && n == 0
+	p.addOption(consulexec.WithMinAvailable(floor))
+}
+
 func (p *parser) setIDTTL(value string) error {
 	ttl, err := parseDuration(value)
 	if err != nil {
