@@ -50,7 +50,7 @@ func (e *Exec) WaitAccepted(ctx context.Context) error {
 		// This call is waiting for another call with the same ID to release the lock. That alone
 		// does not show that the run is at work, because the other call may still be refused, or
 		// may only replay results. So poll the record until it shows a running command.
-		record, err := readRecord(ctx, e.config)
+		record, err := readRecord(ctx, e.config())
 		if err == nil && record.Stop == nil && !record.IsAwaited && record.Counts[nodes.StateRunning] > 0 {
 			return nil
 		}
