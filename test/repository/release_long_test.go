@@ -49,6 +49,17 @@ const (
 	// skipOtherTests makes go test only build the program's other tests, which CI runs anyway.
 	skipOtherTests = `GOFLAGS="$GOFLAGS -run=^TestThatFails$"` + "\n"
 
+	// makeReadmeStale is a shell script that commits a README as it is before the first release.
+	makeReadmeStale = `echo 'No version is tagged yet.' >>README.md && git commit -am 'Make it stale'`
+
+	// updateReadme is a shell script that stands in for the maintainer's edit of the README.
+	updateReadme = `perl -ni -e 'print unless /^No version is tagged yet/' README.md &&
+		git commit -am 'Update the README'`
+
+	// findStaleText is a shell script that fails if a page in the tag says that there is no tag yet.
+	findStaleText = `git grep -iE 'until (it is tagged|the first tag)|tagged yet' v0.1.0 -- '*.md'
+		test $? = 1`
+
 	// listRefs is a shell script that prints the branches and tags of the clone and of its origin.
 	listRefs = "git show-ref && git ls-remote origin"
 )
@@ -66,7 +77,10 @@ func TestRelease(t *testing.T) {
 	reviewAPI := r.step("-- api.txt")
 	checkContains(t, r.run(reviewAPI), "func Run(")
 
-	r.run(r.step("git tag vX.Y.Z"))
+	tagLibrary := r.step("git tag vX.Y.Z")
+	r.checkStaleReadmeStops(tagLibrary)
+	r.run(tagLibrary)
+	r.run(findStaleText)
 
 	tagProgram := skipOtherTests + r.step("git tag cmd/consul-exec/vX.Y.Z")
 	r.checkFailingTestStops(tagProgram)
@@ -137,20 +151,35 @@ func (r rehearsal) run(script string) string {
 	return output
 }
 
+// checkStaleReadmeStops checks that script tags and pushes nothing while the README says that no version is
+// tagged. It then updates the README.
+func (r rehearsal) checkStaleReadmeStops(script string) {
+	r.t.Helper()
+	r.run(makeReadmeStale)
+	r.checkStops(script, "No version is tagged yet")
+	r.run(updateReadme)
+}
+
 // checkFailingTestStops checks that script commits, tags and pushes nothing if a test of the program fails.
 func (r rehearsal) checkFailingTestStops(script string) {
 	r.t.Helper()
 	r.run(addFailingTest)
+	r.checkStops(script, "FAIL: TestThatFails")
+	r.run("rm cmd/consul-exec/fails_test.go")
+}
+
+// checkStops checks that script prints reason, fails, and changes no branch or tag.
+func (r rehearsal) checkStops(script, reason string) {
+	r.t.Helper()
 	before := r.run(listRefs)
 
 	output, err := r.paste(script)
 
-	checkContains(r.t, output, "FAIL: TestThatFails")
+	checkContains(r.t, output, reason)
 	if after := r.run(listRefs); err == nil || after != before {
 		r.t.Fatalf("got the error %v and these references:\n%swant an error, and still these:\n%s",
 			err, after, before)
 	}
-	r.run("rm cmd/consul-exec/fails_test.go")
 }
 
 func checkContains(t *testing.T, output, want string) {
