@@ -50,9 +50,10 @@ func poolRemedies(cfg *settings.Settings, pool *rollout.PoolShortage) []string {
 		return steps
 	}
 
+	// The pool of a new deploy can lack a node that has lost the tag. A rollback still counts such a node.
 	retry := "retry under a new ID, because the command failed on " + JoinNames(toRetry)
-	if pool.Forgotten != nil && cfg.RollbackOf == "" { // a rollback counts its deploy's nodes in any case
-		retry += ", but first get " + JoinNames(pool.Forgotten) + " back with that tag"
+	if cfg.RollbackOf == "" {
+		retry += ", but first make sure that the catalog still has the tag there"
 	}
 	return append(steps, retry)
 }

@@ -176,6 +176,17 @@ func TestRollbackKeepsThePoolsOfItsNodes(t *testing.T) {
 
 		f.rollBack("v1", allAtOnce, liftsFloors).mustSucceed().checkBatches("n1 n2")
 	})
+	runOnPools(t, "a node that is gone since an earlier attempt", layout, func(_ *testing.T, f *fleet) {
+		f.on("v1", fails, "n2")
+		f.deploy("v1", inProd).mustFail()
+		f.deploy("v1", inProd, withID("retry")).mustFail(consulexec.ErrHalted).checkBatches("n2")
+		f.Leave("n1")
+
+		undo := with(rollout, consulexec.WithRollbackOf("retry"))
+		for _, more := range (options{allAtOnce, withoutDown, consulexec.WithoutNodes("n1")}) {
+			f.start("undo", "v0", with(undo, more)...).mustBeHeld("can't spare n2", "repair n1")
+		}
+	})
 	runOnPools(t, "a node that is gone", layout, func(_ *testing.T, f *fleet) {
 		f.on("v1", leavesGossip.script(), "n2")
 		f.deploy("v1", inProd).mustFail()
@@ -219,18 +230,18 @@ func TestPoolHaltsAtItsLastNode(t *testing.T) {
 	runOnPools(t, "the command failed", layout, func(_ *testing.T, f *fleet) {
 		f.on("v1", fails, "n1")
 
-		const advice = "add a node with that tag, or retry under a new ID, because the command failed on n1"
+		const advice = "add a node with that tag, or retry under a new ID, because the command failed " +
+			"on n1, but first make sure that the catalog still has the tag there"
 		f.deploy("v1", inProd, toleratesOne).checkPoolHalt("n2", advice+orLift).checkBatches("n1")
 
 		f.on("v1", succeeds)
 		f.deploy("v1", inProd, toleratesOne, withID("retry")).mustSucceed().checkBatches("n1 | n2")
 	})
-	runOnPools(t, "the failed node has left", layout, func(_ *testing.T, f *fleet) {
-		f.on("v1", fails, "n1")
-		f.deploy("v1", inProd).mustFail(consulexec.ErrHalted)
-		f.Leave("n1")
+	runOnPools(t, "the command of a rollback failed", layout, func(_ *testing.T, f *fleet) {
+		f.deploy("v1", inProd).mustSucceed()
+		f.on("v0", fails, "n1")
 
-		f.deploy("v1", inProd, toleratesOne).mustBeHeld("failed on n1, but first get n1 back with that tag;")
+		f.rollBack("v1", toleratesOne).mustBeHeld("a new ID, because the command failed on n1" + orLift)
 	})
 	runOnPools(t, "no ID", layout, func(_ *testing.T, f *fleet) {
 		f.on("v1", fails, "n1")
