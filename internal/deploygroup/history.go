@@ -1,6 +1,7 @@
 package deploygroup
 
 import (
+	"cmp"
 	"maps"
 	"slices"
 )
@@ -114,6 +115,12 @@ func (h History) changesAfterNewest(catalog Catalog) Changes {
 		changed.resolve(slices.Collect(maps.Keys(h.Newest.Started)))
 		changed.resolve(h.Newest.Excluded)
 	}
+
+	// A rollback usually gives no tag, but the next attempt at it needs the deploys' tags for its pools.
+	isNextAttempt := h.RolledBack != nil && !isRolledBack && h.Group.IsCurrent(h.RolledBack.ID)
+	if isNextAttempt {
+		changed.keepTagsOf(h.Group.Changed)
+	}
 	return changed
 }
 
@@ -126,6 +133,14 @@ func (c Changes) add(run *Run) {
 			change.Passing = earlier.Passing
 		}
 		c[hashOf(name)] = change
+	}
+}
+
+// keepTagsOf gives each change the tag that its node has in earlier, if any.
+func (c Changes) keepTagsOf(earlier Changes) {
+	for hash, change := range c {
+		change.Tag = cmp.Or(earlier[hash].Tag, change.Tag)
+		c[hash] = change
 	}
 }
 

@@ -176,6 +176,19 @@ func TestRollbackKeepsThePoolsOfItsNodes(t *testing.T) {
 
 		f.rollBack("v1", allAtOnce, liftsFloors).mustSucceed().checkBatches("n1 n2")
 	})
+	runOnPools(t, "further attempts", layout, func(_ *testing.T, f *fleet) {
+		f.on("v1", fails, "n2")
+		f.deploy("v1", inProd).mustFail()
+		f.deploy("v1", inProd, withID("retry")).mustFail(consulexec.ErrHalted).checkBatches("n2")
+		undo := with(rollout, allAtOnce, consulexec.WithRollbackOf("retry"))
+
+		f.on("v0", failsDeregistered, "n1")
+		f.start("undo-1", "v0", undo...).mustFail().checkBatches("n2 | n1")
+		f.start("undo-2", "v0", with(undo, consulexec.WithoutNodes("n1"))...).mustBeHeld("can't spare n2")
+
+		f.on("v0", retags("prod").script(), "n1")
+		f.start("undo-3", "v0", undo...).mustSucceed().checkBatches("n1 | n2")
+	})
 	runOnPools(t, "a node that is gone since an earlier attempt", layout, func(_ *testing.T, f *fleet) {
 		f.on("v1", fails, "n2")
 		f.deploy("v1", inProd).mustFail()
