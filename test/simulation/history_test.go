@@ -400,7 +400,8 @@ func (h *history) missesNodeOfFirstCall(c *call) bool {
 		return false
 	}
 	return slices.ContainsFunc(h.selectedBy(first), func(node string) bool {
-		return h.executionOf(c.release, node) == nil && h.wasUnlisted(node, left, c)
+		e := h.executionOf(c.release, node)
+		return (e == nil || e.from > c.until) && h.wasUnlisted(node, left, c)
 	})
 }
 

@@ -1366,6 +1366,8 @@ func repeatNeedsSafeguards(c *checker, h *history) {
 		if call.dropsSafeguard == 0 ||
 			c.except(call.wasCutOffAtStart(),
 				"WithRecovery: If Consul is unreachable at that point, the run fails") ||
+			c.except(h.excludesUnknownName(call),
+				"WithoutNodes: If a name is neither in Consul's catalog nor in WithNodes, the run fails") ||
 			c.except(mayNotSelectIt,
 				"Excluding and naming nodes: A later call is refused if it selects an excluded node") {
 			continue
