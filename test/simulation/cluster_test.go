@@ -21,7 +21,7 @@ import (
 )
 
 // The callers talk to the agent of db. All other nodes have two instances of the service web, and web-4 is
-// the Consul server. A mixed fleet adds services, and the further nodes of largeProduction.
+// the Consul server. A fleet adds services or tags, and the further nodes of largeProduction.
 var (
 	production  = []string{"web-1", "web-2", "web-3", "web-4"}
 	webNodes    = append([]string{"stage"}, production...)
@@ -50,10 +50,10 @@ type cluster struct {
 
 	numFaultsToCome atomic.Int32
 
-	mu        sync.Mutex // guards the fields below
-	history   *history
-	jobs      map[string]*job // by key
-	instances map[string]int  // how many each node has registered
+	mu         sync.Mutex // guards the fields below
+	history    *history
+	jobs       map[string]*job        // by key
+	registered map[string]problemKind // the registrationProblems that each node's instances show
 }
 
 // A hook waits for a moment.
@@ -102,7 +102,7 @@ func newCluster(t *testing.T, h *history, random *rand.Rand) *cluster {
 		randomRequest: 1 + random.IntN(60),
 		history:       h,
 		jobs:          make(map[string]*job),
-		instances:     make(map[string]int),
+		registered:    make(map[string]problemKind),
 	}
 
 	var nodes []exectest.Option
@@ -133,9 +133,7 @@ func (c *cluster) newNode(name string) exectest.Option {
 		exectest.AckAfter(gossipTime),
 		exectest.WithMeta(map[string]string{"env": environmentOf(name)}),
 	}
-	instances := c.instancesOf(name, 0)
-	opts = append(opts, instances...)
-	c.instances[name] = len(instances)
+	opts = append(opts, c.instancesOf(name, 0)...)
 
 	if name == c.trial.agent.nodeName() && c.trial.agent.option != nil {
 		opts = append(opts, c.trial.agent.option)
@@ -155,13 +153,16 @@ func environmentOf(node string) string {
 
 // instancesOf returns the instances of a node that has these problems. Their IDs are in mixed case.
 func (c *cluster) instancesOf(node string, problems problemKind) []exectest.NodeOption {
-	tag := environmentOf(node)
+	var tags []string
+	if problems&tagMissing == 0 {
+		tags = c.trial.tagsOf(node)
+	}
 
 	var instances []exectest.NodeOption
 	for _, service := range c.registeredOn(node, problems) {
-		instances = append(instances, exectest.WithServiceInstance(service+"-A", service, tag))
+		instances = append(instances, exectest.WithServiceInstance(service+"-A", service, tags...))
 		if service == "web" && problems&instanceMissing == 0 {
-			instances = append(instances, exectest.WithServiceInstance("web-B", service, tag))
+			instances = append(instances, exectest.WithServiceInstance("web-B", service, tags...))
 		}
 	}
 	return instances
@@ -411,10 +412,9 @@ func (c *cluster) publish(node string) {
 		c.server.SetHealth(node, "", api.HealthMaint)
 	}
 
-	instances := c.instancesOf(node, problems)
-	if len(instances) != c.instances[node] {
-		c.instances[node] = len(instances)
-		c.server.SetServices(node, instances...)
+	if shown := problems & registrationProblems; shown != c.registered[node] {
+		c.registered[node] = shown
+		c.server.SetServices(node, c.instancesOf(node, problems)...)
 	}
 
 	for _, service := range c.registeredOn(node, problems) {

@@ -75,6 +75,46 @@ var corners = []string{
 	"workload=repeat, limits=health, extra=very slow checks",
 	"limits=health, extra=no checks",
 
+	// The other pool would meet the floor of the service.
+	"limits=floor in percent, selection=tag, pools=2+2, floor=1",
+	"limits=floor in percent, selection=tag, pools=3+3, floor=2",
+	"limits=floor in percent, selection=service ID, pools=3+3, floor=50%",
+	"limits=floor of many nodes, selection=tag, pools=2+2, floor=1",
+
+	// The partner in the pool is out, whether or not the call selects it.
+	"limits=health, selection=tag, exclusion=name, pools=partner is critical",
+	"limits=health, selection=tag, exclusion=name, pools=partner warns",
+	"limits=health, selection=tag, without-down=yes, pools=partner is down",
+	"limits=health, selection=tag, pools=partner in maintenance",
+	"limits=floor, selection=tag, release=fails, pools=2+2, floor=1",
+
+	// The release has removed the partner, so a repeat could mistake the last node for a pool of one.
+	"workload=repeat, limits=floor, selection=tag, release=removes the service, pools=2+2, floor=1",
+
+	// A pool cannot meet its percentage, so it goes one node at a time, even if one of them has a warning.
+	"limits=floor in percent, selection=tag, pools=one of three is down, floor=50%",
+	"limits=floor in percent, selection=tag, pools=6+2, floor=60%, fault=checks warn, at=first call",
+
+	// A rollback gives no tag, and would take all its nodes at once.
+	"workload=rollback, limits=health, selection=tag, pools=2+2, rollback-at-once=yes",
+	"workload=rollback, limits=health, selection=tag, pools=3+3, floor=50%, rollback-at-once=yes",
+	"workload=rollback of two calls, limits=health, selection=tags in stages, pools=2+2, " +
+		"rollback-at-once=yes",
+	"workload=rollback of two calls, limits=health, selection=tags in stages, pools=overlap, " +
+		"rollback-at-once=yes",
+
+	// The catalog no longer shows the pool that a rollback has.
+	"workload=rollback, limits=health, selection=tag, release=drops tags everywhere, pools=2+2, " +
+		"rollback-at-once=yes",
+	"workload=rollback, limits=health, selection=tag, without-down=yes, pools=2+2, " +
+		"fault=node leaves, at=second call",
+
+	// No pool holds these runs: it has only one node, the floor is 0, or the deploy gives no tag.
+	"workload=rollback, limits=floor in percent, selection=tag, pools=1+3",
+	"workload=rollback, limits=floor in percent, selection=tag, pools=2+2, floor=0",
+	"limits=health, selection=tag, pools=partner has deregistered",
+	"workload=rollback, limits=floor in percent, selection=service, floor=1",
+
 	// The run names no service.
 	"limits=all services, selection=regexp, release=never gets healthy",
 	"workload=repeat, limits=all services, selection=regexp, release=removes the service",

@@ -165,10 +165,12 @@ var effects = map[string]effect{
 	"causes a warning":       {causes: warning},
 	"loses an instance":      {causes: instanceMissing},
 	"removes the service":    {causes: serviceMissing},
+	"drops its tags":         {causes: tagMissing},
 	"shuts down its machine": {causes: poweredOff, after: minHealthyTime + 2500*time.Millisecond},
 
 	"dies later everywhere":   {causes: critical, after: 3 * minHealthyTime / 2, hitsAll: true},
 	"leaves later everywhere": {causes: serviceMissing, after: 3 * minHealthyTime, hitsAll: true},
+	"drops tags everywhere":   {causes: tagMissing, hitsAll: true},
 }
 
 // An agent says how that of one node behaves during the whole trial.

@@ -8,15 +8,19 @@ import (
 	"strings"
 )
 
-// This file has the mixed fleets, for runs that name no service.
+// This file has the mixed fleets, for runs that name no service, and the pooled fleets, for runs that select
+// by a tag.
 
-// A fleet adds nodes and services to those of cluster_test.go, and has some damage from the start.
+// A fleet adds nodes, and services or tags, to those of cluster_test.go, and has some damage from the start.
 // Faults and releases still harm only the service web.
 type fleet struct {
 	services map[string][]string // by node; any node of largeProduction may occur
 	dead     map[string][]string // the services that are critical, by node
 	diskFull []string            // the nodes with a critical check of their own, which any command repairs
 	down     []string
+
+	pools  map[string][]string    // the nodes of web by tag, instead of their environment's tag
+	broken map[string]problemKind // what is wrong with web, by node
 
 	isRepaired bool // any command brings the dead services of its node back
 }
@@ -118,12 +122,85 @@ func randomFleet(random *rand.Rand) fleet {
 	return f
 }
 
-func (f fleet) isMixed() bool { return f.services != nil }
+// pooledFleets divide the service web by the tags prod and test. A node may have both tags, or neither.
+var pooledFleets = withRandomPools(map[string]fleet{
+	"2+2": {pools: pairs},
+	"3+3": {pools: triples},
+	"1+3": {pools: map[string][]string{"prod": {"web-2"}, "test": {"web-1", "web-3", "web-4"}}},
+	"6+2": {pools: map[string][]string{"prod": largeProduction[:6], "test": {"stage", "web-7"}}},
+	"overlap": {
+		pools: map[string][]string{"prod": {"web-1", "web-2"}, "test": {"web-2", "web-3", "web-4"}},
+	},
+
+	"partner is critical":      {pools: pairs, broken: map[string]problemKind{"web-3": critical}},
+	"partner warns":            {pools: pairs, broken: map[string]problemKind{"web-3": warning}},
+	"partner in maintenance":   {pools: pairs, broken: map[string]problemKind{"web-3": serviceInMaintenance}},
+	"partner has deregistered": {pools: pairs, broken: map[string]problemKind{"web-3": serviceMissing}},
+	"partner is down":          {pools: pairs, down: []string{"web-3"}},
+	"one of three is down":     {pools: triples, down: []string{"web-3"}},
+	"other pool is down":       {pools: pairs, down: []string{"web-1", "web-4"}},
+})
+
+// In both of these, web-2, which most faults and releases hit, has its turn before its partner web-3, which
+// most exclusions leave out.
+var (
+	pairs   = map[string][]string{"prod": {"web-2", "web-3"}, "test": {"web-1", "web-4"}}
+	triples = map[string][]string{"prod": {"web-1", "web-2", "web-3"}, "test": {"stage", "web-4", "web-5"}}
+)
+
+// withRandomPools is like withRandomFleets.
+func withRandomPools(table map[string]fleet) map[string]fleet {
+	for i := range uint64(12) {
+		table[fmt.Sprint("random ", i)] = randomPools(rand.New(rand.NewPCG(i, 1)))
+	}
+	return table
+}
+
+func randomPools(random *rand.Rand) fleet {
+	f := fleet{
+		pools:  map[string][]string{"prod": {"web-2"}, "test": {"stage"}},
+		broken: make(map[string]problemKind),
+	}
+	damages := []problemKind{critical, warning, warning, serviceInMaintenance, agentDown}
+
+	for _, node := range largeProduction[:4+random.IntN(6)] {
+		if node == "web-2" {
+			continue
+		}
+		if random.IntN(2) == 0 {
+			f.pools["prod"] = append(f.pools["prod"], node)
+		}
+		if random.IntN(2) == 0 {
+			f.pools["test"] = append(f.pools["test"], node)
+		}
+		if random.IntN(4) == 0 && f.isInPool(node) {
+			f.broken[node] = damages[random.IntN(len(damages))]
+		}
+	}
+	return f
+}
+
+// tagsOf returns the tags of the pools that have a node.
+func (f fleet) tagsOf(node string) []string {
+	var tags []string
+	for _, tag := range slices.Sorted(maps.Keys(f.pools)) {
+		if slices.Contains(f.pools[tag], node) {
+			tags = append(tags, tag)
+		}
+	}
+	return tags
+}
+
+func (f fleet) isInPool(node string) bool { return f.pools != nil && f.tagsOf(node) != nil }
+func (f fleet) isMixed() bool             { return f.services != nil }
 
 // damage gives the nodes the problems that they have from the start.
 func (f fleet) damage(c *cluster) {
 	onNodes(agentDown, permanently, f.down...)(c)
 	onNodes(diskFull, permanently, f.diskFull...)(c)
+	for _, node := range slices.Sorted(maps.Keys(f.broken)) {
+		onNodes(f.broken[node], permanently, node)(c)
+	}
 	for _, node := range slices.Sorted(maps.Keys(f.dead)) {
 		for _, service := range f.dead[node] {
 			c.beginProblem(problem{node: node, kind: deadService, service: service}, permanently)
@@ -135,7 +212,7 @@ func (f fleet) damage(c *cluster) {
 func (tr trial) nodes() []string {
 	nodes := slices.Clone(commonNodes)
 	for _, node := range largeProduction[len(production):] {
-		if tr.fleet.services[node] != nil {
+		if tr.fleet.services[node] != nil || tr.fleet.isInPool(node) {
 			nodes = append(nodes, node)
 		}
 	}
@@ -145,13 +222,29 @@ func (tr trial) nodes() []string {
 // servicesOf returns the services that a node has if nothing is wrong with it.
 func (tr trial) servicesOf(node string) []string {
 	var services []string
-	if slices.Contains(webNodes, node) || strings.HasPrefix(node, "stage-") {
+	if slices.Contains(webNodes, node) || strings.HasPrefix(node, "stage-") || tr.fleet.isInPool(node) {
 		services = append(services, "web")
 	}
 	if node == "web-4" {
 		services = append(services, servers)
 	}
 	return append(services, tr.fleet.services[node]...)
+}
+
+// tagsOf returns the tags of a node's instances if nothing is wrong with it.
+func (tr trial) tagsOf(node string) []string {
+	if tr.fleet.pools == nil {
+		return []string{environmentOf(node)}
+	}
+	return tr.fleet.tagsOf(node)
+}
+
+// taggedWith returns the nodes of web that have any of these tags if nothing is wrong with them.
+func (tr trial) taggedWith(tags ...string) []string {
+	isWanted := func(tag string) bool { return slices.Contains(tags, tag) }
+	return where(tr.nodes(), func(node string) bool {
+		return tr.provides(node, "web") && slices.ContainsFunc(tr.tagsOf(node), isWanted)
+	})
 }
 
 func (tr trial) provides(node, service string) bool {

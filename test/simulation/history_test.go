@@ -108,6 +108,7 @@ const (
 	drained
 	serviceMissing
 	instanceMissing
+	tagMissing
 	critical
 	warning
 	serviceCrashed
@@ -120,9 +121,10 @@ const (
 	ineligible      = unreachable | anyMaintenance | serviceMissing
 	outOfService    = ineligible | critical
 	unhealthy       = outOfService | warning
-	serviceProblems = serviceMissing | instanceMissing | critical | warning | serviceCrashed
+	serviceProblems = registrationProblems | critical | warning | serviceCrashed
 
-	nodeOutOfService = unreachable | inMaintenance | diskFull // whatever its services do
+	registrationProblems = serviceMissing | instanceMissing | tagMissing
+	nodeOutOfService     = unreachable | inMaintenance | diskFull // whatever its services do
 )
 
 var problemTexts = map[problemKind]string{
@@ -136,6 +138,7 @@ var problemTexts = map[problemKind]string{
 	drained:              "has its service put into maintenance by the gate",
 	serviceMissing:       "loses the service",
 	instanceMissing:      "loses one of its two instances",
+	tagMissing:           "loses its tags",
 	critical:             "has critical checks",
 	warning:              "has checks with a warning",
 	serviceCrashed:       "stops serving, which its checks do not show yet",
@@ -405,6 +408,15 @@ func (h *history) missesNodeOfFirstCall(c *call) bool {
 	})
 }
 
+// leavesFirstStageUnfinished reports whether a call selects by another tag than the first, which has not
+// started all of its nodes.
+func (h *history) leavesFirstStageUnfinished(c *call) bool {
+	first := h.calls[0]
+	isLeft := func(node string) bool { return h.executionOf(first.release, node) == nil }
+	return h.selection.hasStagesByTag() && c != first && c.release == first.release &&
+		slices.ContainsFunc(h.selectedBy(first), isLeft)
+}
+
 // excludesUnknownName reports whether a call was refused for excluding a node that had left the catalog.
 func (h *history) excludesUnknownName(c *call) bool {
 	hasLeft := func(node string) bool { return h.writesOff(c, node) && h.wasEver(node, left, c.period) }
@@ -501,6 +513,12 @@ func (h *history) hasNothingToUndo(c *call) bool {
 	return c.release == rollback && !slices.ContainsFunc(h.startsOf(h.lastDeploy(), c.from), isSelected)
 }
 
+// mayFindNoTag reports whether a call selects by a tag that only the nodes which it excludes may still have.
+func (h *history) mayFindNoTag(c *call) bool {
+	hasTag := func(node string) bool { return !h.wasEver(node, tagMissing, beginningOf(c)) }
+	return h.tagOf(c) != "" && !slices.ContainsFunc(h.selectedBy(c), hasTag)
+}
+
 // hasReachedMaxNodes reports whether the call's run has started as many nodes as WithMaxNodes allows.
 func (h *history) hasReachedMaxNodes(c *call) bool {
 	return h.limits.maxNodes > 0 && len(h.startsOf(c.release, c.until)) >= h.limits.maxNodes
@@ -535,18 +553,21 @@ func (h *history) hadUnhealthyNode(c *call) bool {
 		if p.kind == drained {
 			return h.hasConcurrentCall(c) // whose gate may drain a node that has finished
 		}
-		if p.kind == deadService || p.kind == diskFull {
-			return false // the former is not watched, and the command repairs the latter
+		if p.kind&(deadService|tagMissing|diskFull) != 0 {
+			return false // the first two are not watched, and the command repairs the last
 		}
 		repair := h.executionOf(c.release, p.node)
 		followsRepair := repair != nil && repair.until <= p.from
 		isToRepair := p.isFromRelease && c.release != firstRelease && p.from < c.from && !followsRepair
-		return p.from <= c.until && !isToRepair
+		return p.from <= c.until && (!isToRepair || !slices.Contains(h.matchedBy(c), p.node))
 	})
 }
 
 // leavesOut reports whether another call has started e, on a node that c does not select.
 func (h *history) leavesOut(c *call, e *execution) bool {
+	if h.selection.hasStagesByTag() {
+		return e.call != c && h.writesOff(c, e.node) // another tag leaves no earlier node out
+	}
 	return e.call != c && !slices.Contains(h.selectedBy(c), e.node)
 }
 
@@ -797,7 +818,7 @@ func (h *history) sizeOf(b *batch) int {
 	successes := len(where(b.earlier, func(e *execution) bool { return e.hasSucceededBy(b.at) }))
 
 	var limit int
-	for _, size := range h.limits.batches {
+	for _, size := range h.sizesOf(b.call) {
 		limit = numNodes(size, len(h.selectedBy(b.call)))
 		if successes < limit {
 			break
@@ -900,25 +921,41 @@ func lastSuccess(c *call, starts []*execution, t instant) instant {
 // floorOf returns the floor of a batch in nodes. A percentage is of those that its call must know of, because
 // "A floor that is a percentage can shrink between calls with the same ID" if nodes have deregistered.
 func (h *history) floorOf(b *batch) int {
-	known := where(webNodes, func(node string) bool {
+	known := where(h.providersOf("web"), func(node string) bool {
 		hasStarted := slices.ContainsFunc(b.earlier, func(e *execution) bool { return e.node == node })
 		isListed := !h.wasEver(node, left|serviceMissing, between(b.call.from, b.at))
 		return isListed || hasStarted && !h.writesOff(b.call, node)
 	})
-	return numNodes(h.limits.floor, len(known)+h.limits.extraNodes)
+	return numNodes(h.limits.floor, len(known))
 }
 
-// numUntouched returns how many nodes a batch leaves alone that serve, and in which a poll may have
+// numUntouched returns how many of some nodes a batch leaves alone that serve, and in which a poll may have
 // found none of these problems.
-func (h *history) numUntouched(b *batch, problems problemKind, poll period) int {
-	untouched := where(webNodes, func(node string) bool {
+func (h *history) numUntouched(b *batch, nodes []string, problems problemKind, poll period) int {
+	untouched := where(nodes, func(node string) bool {
 		e := h.executionOf(b.call.release, node)
 		isInBatch := slices.Contains(b.starts, e)
 		hasFailed := slices.Contains(b.earlier, e) && !e.hasSucceededBy(b.at)
 		hasCrashed := h.problemsAt(node, b.at)&serviceCrashed != 0
 		return !isInBatch && !hasFailed && !hasCrashed && !h.wasAlways(node, problems, poll)
 	})
-	return len(untouched) + h.limits.extraNodes
+	return len(untouched)
+}
+
+// pollFor returns the period in which the call has last judged whether a floor can spare a node of its batch.
+// A node that was drained for this batch counts as serving, so it is judged from before the gate.
+func (h *history) pollFor(b *batch, e *execution) period {
+	if h.wasEver(e.node, drained, b.lastPoll()) {
+		return b.call.clip(b.sinceGate(e.node))
+	}
+	return b.call.clip(b.lastPoll())
+}
+
+// mayHaveBeenOut reports whether a node may have been out of service when its batch took it. That includes
+// a node that was drained for an earlier batch.
+func (h *history) mayHaveBeenOut(b *batch, e *execution) bool {
+	wasDrainedBefore := h.problemsAt(e.node, b.lastPoll().from)&drained != 0
+	return wasDrainedBefore || h.wasEver(e.node, outOfService|serviceCrashed, h.pollFor(b, e))
 }
 
 // numNodes returns how many of total nodes a size such as "2" or "25%" is.

@@ -64,6 +64,7 @@ var workloads = map[string]workload{
 
 	"rollback":               {hasID: true, then: []step{rollBack}},
 	"rollback after a crash": {hasID: true, interrupt: crash, then: []step{rollBack, repeat}},
+	"rollback of two calls":  {hasID: true, then: []step{repeat, rollBack}},
 	"rollback that crashes":  {hasID: true, then: []step{rollBackAndCrash, rollBack}},
 	"next deploy":            {hasID: true, hasGroup: true, interrupt: cancel, then: []step{deploy, repeat}},
 	"deploy after stop":      {hasID: true, hasGroup: true, interrupt: stop, then: []step{deploy}},
@@ -74,7 +75,8 @@ var workloads = map[string]workload{
 type selection struct {
 	options options
 	nodes   []string   // those that match if the fleet has them, in the order of any names; nil means all
-	first   *selection // replaces these two fields and liftsFloors in the first call
+	tag     string     // WithTagRegexp, whose nodes depend on the fleet
+	first   *selection // replaces these three fields and liftsFloors in the first call
 
 	liftsFloors bool // as in limits
 	listsNodes  bool // WithNodes(nodes...), which depends on the fleet
@@ -99,12 +101,15 @@ var selections = map[string]selection{
 	"service": {byService: true},
 	"regexp":  {nodes: largeProduction, options: options{consulexec.WithNodeRegexp("^web")}},
 	"filter":  {nodes: largeProduction, options: options{consulexec.WithFilter(`Meta.env == "prod"`)}},
-	"tag":     {nodes: production, options: options{consulexec.WithTagRegexp("prod")}, byService: true},
+
+	"tag":            {tag: "prod", byService: true},
+	"tags in stages": {first: &selection{tag: "prod"}, tag: "test", byService: true},
 	"service ID": {
-		nodes:       production,
-		options:     options{consulexec.WithTagRegexp("prod"), consulexec.WithServiceIDRegexp("^web")},
+		tag:         "prod",
+		options:     options{consulexec.WithServiceIDRegexp("^web")},
 		byServiceID: true,
 	},
+
 	"names": {nodes: production, options: options{consulexec.WithNodes(production...)}, byName: true},
 	"names in stages": {
 		first:   &selection{nodes: firstStage, options: options{consulexec.WithNodes(firstStage...)}},
@@ -149,6 +154,9 @@ func (s selection) of(c *call) selection {
 func (s selection) isSameIn(a, b *call) bool {
 	return s.first == nil || (a.number == 1) == (b.number == 1)
 }
+
+// hasStagesByTag reports whether the first call selects by another tag than the later ones.
+func (s selection) hasStagesByTag() bool { return s.first != nil && s.first.tag != "" }
 
 // knowsNodes reports whether a run knows which nodes to expect.
 func (s selection) knowsNodes() bool { return s.byName || !s.noDiscovery }
@@ -225,6 +233,9 @@ var limitRows = map[string]limits{
 	"all services without floors": {batches: []string{"1", "60%"}, allServices: true, liftsFloors: true},
 }
 
+// floors has values that replace the floor of a row of limitRows.
+var floors = map[string]string{"0": "0", "1": "1", "2": "2", "25%": "25%", "50%": "50%", "60%": "60%"}
+
 func (l limits) waitsForService() bool { return l.floor != "" }
 func (l limits) waitsForHealth() bool  { return l.waitsForService() || l.allServices }
 
@@ -293,7 +304,8 @@ func (tr trial) isWaitRefused() bool    { return tr.limits.waitsForService() && 
 
 // coversWholeService reports whether the deploys wait for health, and select by the service alone.
 func (tr trial) coversWholeService() bool {
-	return tr.limits.waitsForService() && tr.selection.nodes == nil && tr.exclusion.option == nil
+	hasOtherSelector := tr.selection.nodes != nil || tr.selection.tag != "" || tr.exclusion.option != nil
+	return tr.limits.waitsForService() && !hasOtherSelector
 }
 
 func (tr trial) hasRecovery() bool { return tr.workload.hasRecovery || tr.workload.hasID }
@@ -312,6 +324,14 @@ func (tr trial) lastDeploy() string {
 	return firstRelease
 }
 
+// sizesOf returns the sizes of a call's batches.
+func (tr trial) sizesOf(c *call) []string {
+	if c.release == rollback && tr.rollsBackAtOnce {
+		return []string{"100%"}
+	}
+	return tr.limits.batches
+}
+
 // liftsFloors reports whether a call has WithMinAvailable("0") without a service.
 func (tr trial) liftsFloors(c *call) bool {
 	return tr.limits.liftsFloors || tr.selection.of(c).liftsFloors
@@ -322,7 +342,8 @@ func (tr trial) hasFloors(c *call) bool { return tr.limits.allServices && !tr.li
 
 // hasNames reports whether a call has WithNodes. Each such list is short enough to be an order.
 func (tr trial) hasNames(c *call) bool {
-	return c.release != rollback && (tr.selection.byName || c.number == 1 && tr.selection.first != nil)
+	namesFirstNodes := c.number == 1 && tr.selection.first != nil && tr.selection.first.nodes != nil
+	return c.release != rollback && (tr.selection.byName || namesFirstNodes)
 }
 
 // dropsNamesWithoutSelector reports whether a call omits the names with which the first call has lifted the
@@ -334,6 +355,13 @@ func (tr trial) dropsNamesWithoutSelector(c *call) bool {
 
 // matchedBy returns the nodes that a call's selection matches, whatever other options exclude.
 func (tr trial) matchedBy(c *call) []string {
+	if c.release == rollback && tr.selection.hasStagesByTag() {
+		return tr.taggedWith(tr.selection.first.tag, tr.selection.tag)
+	}
+	if tag := tr.selection.of(c).tag; tag != "" {
+		return tr.taggedWith(tag)
+	}
+
 	existing := tr.nodes()
 	nodes := tr.selection.of(c).nodes
 	if nodes == nil {
@@ -374,13 +402,15 @@ func (l *optionList) addIf(applies bool, opts ...consulexec.Option) {
 // safeguardsOf returns those options of a Run that later calls with its ID must not leave out.
 func (tr trial) safeguardsOf(c *call, gate gateFunc) options {
 	l := tr.limits
+	tag := tr.selection.of(c).tag
 
 	var list optionList
 	list.addIf(c.release != rollback, tr.selection.of(c).options...)
+	list.addIf(c.release != rollback && tag != "", consulexec.WithTagRegexp("^"+tag+"$"))
 	list.addIf(c.release != rollback && tr.selection.listsNodes, consulexec.WithNodes(tr.matchedBy(c)...))
 	list.addIf(tr.hasService(), consulexec.WithService("web"))
 	list.addIf(tr.exclusion.option != nil, tr.exclusion.option)
-	list.addIf(l.batches != nil, consulexec.WithBatches(l.batches...))
+	list.addIf(l.batches != nil, consulexec.WithBatches(tr.sizesOf(c)...))
 	list.addIf(l.concurrency > 0, consulexec.WithConcurrency(l.concurrency))
 	list.addIf(l.maxNodes > 0, consulexec.WithMaxNodes(l.maxNodes))
 	list.addIf(l.waitsForService(), consulexec.WithMinAvailable(l.floor))

@@ -61,6 +61,10 @@ var allPromises = []promise{
 	succeededNodeWasHealthy,
 	unhealthyNodeWasUnhealthy,
 	keepsFloor,
+	poolKeepsItsFloor,
+	floorHaltsOnlyAtHeldNodes,
+	floorDelaysOnlyHeldNodes,
+	intactServiceFillsItsBatches,
 	withoutDownEndsAtFloor,
 	brokenNodesGoFirst,
 	batchSkipsMaintenance,
@@ -311,7 +315,9 @@ func successReachesEveryNode(c *checker, h *history) {
 			wasDown := h.wasEver(node, ineligible|drained, between(0, call.until))
 			lacksService := (h.hasService() || h.selection.byServiceID) &&
 				h.wasUnlisted(node, serviceMissing, call)
-			if c.except(h.withoutDown && wasDown, "WithoutDown: excludes nodes that are down") ||
+			lacksTag := h.tagOf(call) != "" && h.wasUnlisted(node, tagMissing, call)
+			if lacksTag || // the call does not select it
+				c.except(h.withoutDown && wasDown, "WithoutDown: excludes nodes that are down") ||
 				c.except(h.wasUnlisted(node, left, call),
 					"Every node has an outcome: cannot report a node that is missing from the catalog") ||
 				c.except(lacksService,
@@ -378,6 +384,8 @@ func failureHasACause(c *checker, h *history) {
 			c.except(lacksBusyNode,
 				"Taking over from the previous run: the node is reported as down, and does not count "+
 					"toward the floor") ||
+			c.except(h.mayFindNoTag(call) && call.failedWith(consulexec.ErrNoTargets),
+				"ErrNoTargets: no matching node is alive") ||
 			c.except(h.hasNothingToUndo(call),
 				"WithRollbackOf: ErrNoTargets if there is no node to roll back") {
 			continue
@@ -827,25 +835,135 @@ func keepsFloor(c *checker, h *history) {
 
 	for _, b := range h.batches() {
 		for _, e := range b.starts {
-			// A node that was drained for this batch counts as serving, so it is judged from before the gate.
-			// One that was drained earlier is already out of service.
-			poll := b.lastPoll()
-			if h.wasEver(e.node, drained, poll) {
-				poll = b.sinceGate(e.node)
-			}
-
-			wasDrainedBefore := h.problemsAt(e.node, b.lastPoll().from)&drained != 0
-			isOut := h.wasEver(e.node, outOfService|serviceCrashed, poll) || wasDrainedBefore
-			if c.except(isOut, "The floor: A batch can always include a node that is out of service.") {
+			if c.except(h.mayHaveBeenOut(b, e),
+				"The floor: A batch can always include a node that is out of service.") {
 				continue
 			}
-			untouched := h.numUntouched(b, unhealthy, poll)
+			poll := h.pollFor(b, e)
+			untouched := h.numUntouched(b, h.providersOf("web"), unhealthy, poll)
 			if c.except(h.wasEver(e.node, warning, poll),
 				"The floor: serving nodes, healthy or not, remain untouched") {
-				untouched = h.numUntouched(b, outOfService, poll)
+				untouched = h.numUntouched(b, h.providersOf("web"), outOfService, poll)
 			}
 			c.require(untouched >= h.floorOf(b), "%v has left %d nodes, want %d", b, untouched, h.floorOf(b))
 		}
+	}
+}
+
+func poolKeepsItsFloor(c *checker, h *history) {
+	c.promises("The floor: A batch leaves the same percentage of the pool, or one node if the floor is a " +
+		"number, but never needs all of it. A rollback has the pool of each tag by which its nodes were " +
+		"started, even if it gives no tag.")
+	if !h.limits.waitsForService() {
+		return
+	}
+
+	for _, b := range h.batches() {
+		for _, tag := range h.certainPoolsOf(b.call) {
+			floor := h.poolFloor(len(h.certainlyInPool(b.call, tag)))
+			members := h.possiblyInPool(b.call, tag)
+			taken := where(b.starts, func(e *execution) bool {
+				return h.isCertainlyInPool(b.call, tag, e.node) && !c.except(h.mayHaveBeenOut(b, e),
+					"The floor: A batch can always include a node that is out of service.")
+			})
+			if c.except(len(taken) == 1,
+				"The floor: A pool that cannot meet its percentage goes one node at a time, and halts only "+
+					"at its last healthy node.") {
+				floor = min(floor, 1)
+			}
+
+			for _, e := range taken {
+				poll := h.pollFor(b, e)
+				untouched := h.numUntouched(b, members, unhealthy, poll)
+				if c.except(h.wasEver(e.node, warning, poll),
+					"The floor: serving nodes, healthy or not, remain untouched") {
+					untouched = h.numUntouched(b, members, outOfService, poll)
+				}
+				c.require(untouched >= floor, "%v has left %d nodes of %s, want %d", b, untouched, tag, floor)
+			}
+		}
+	}
+}
+
+// Without this promise and the next two, a library that starts too little would keep every floor.
+func floorHaltsOnlyAtHeldNodes(c *checker, h *history) {
+	c.promises("The floor: If the floor allows no node to start, the run halts with ErrMinAvailable. " +
+		"A pool halts only at its last healthy node, and a pool of one has no floor.")
+
+	for _, call := range h.returned(runFunction) {
+		if !h.limits.waitsForService() || !call.failedWith(consulexec.ErrMinAvailable) {
+			continue
+		}
+
+		decision := lastDecisionOf(call)
+		decision.from = max(decision.from, h.beginningOfWait(call, call.until))
+		free := where(call.nodesIn(consulexec.StateSkipped), func(node string) bool {
+			return !h.mayBeHeld(call, node, decision) &&
+				!c.except(h.wasEver(node, unreachable|anyMaintenance|serviceMissing, call.period),
+					"Maintenance and missing services: Some options, however, make a node ineligible.")
+		})
+		c.require(len(free) == 0, "%v has skipped %s, which no floor holds", call, free)
+	}
+}
+
+func floorDelaysOnlyHeldNodes(c *checker, h *history) {
+	c.promises("EventHealthWait: After the first batch of a call, the run also waits if too few nodes are " +
+		"healthy for the next batch to begin")
+	if !h.limits.waitsForService() {
+		return
+	}
+
+	batches := h.batches()
+	for i := 1; i < len(batches); i++ {
+		b := batches[i]
+		if batches[i-1].call != b.call || !h.wasUndisturbed(b.call) {
+			continue
+		}
+
+		wait := between(h.beginningOfWait(b.call, b.at), b.at)
+		mayDelay := func(e *execution) bool { return h.wasEver(e.node, unhealthy|instanceMissing, wait) }
+		isFree := func(e *execution) bool { return !h.mayBeHeld(b.call, e.node, wait) }
+		if !slices.ContainsFunc(b.starts, isFree) ||
+			c.except(slices.ContainsFunc(b.earlier, mayDelay),
+				"WithMinHealthyTime: until every node on which the command succeeded has been continuously "+
+					"healthy for d") {
+			continue
+		}
+
+		limit := h.healthyTimeOf(b.call.release) + 2*pollTime
+		if c.except(h.limits.gate != nil, "WithGate: must approve each batch") {
+			limit += 2 * gateTime // it is asked again if the batch changes
+		}
+		took := wait.until - wait.from
+		c.require(took <= limit, "%v has waited for %v, although no floor held it", b, took)
+	}
+}
+
+func intactServiceFillsItsBatches(c *checker, h *history) {
+	c.promises("The floor: With five healthy nodes and a floor of 3, a batch contains at most two of them. " +
+		"A floor that is a number keeps one node of a pool, and 0 lifts both floors.")
+	if !h.limits.waitsForService() {
+		return
+	}
+
+	for _, b := range h.batches() {
+		hasProblem := func(p *problem) bool { return p.kind != drained && p.from <= b.at }
+		isIntact := !slices.ContainsFunc(h.problems, hasProblem) && !h.writesOffNodeOf(firstRelease, b.call)
+
+		// The successes of another stage need not make the batches of this one grow.
+		own := *b
+		own.earlier = where(b.earlier, func(e *execution) bool {
+			return slices.Contains(h.selectedBy(b.call), e.node)
+		})
+		hasRoom := len(b.starts) < h.sizeOf(&own) && len(h.providersOf("web"))-len(b.starts) > h.floorOf(b)
+		if !isIntact || !hasRoom || !h.wasUndisturbed(b.call) {
+			continue
+		}
+
+		free := where(b.call.targets().Nodes, func(node string) bool {
+			return node != mistypedName && !h.hasHadItsTurn(b, node) && !h.mayFillPoolOf(b, node)
+		})
+		c.require(len(free) == 0, "%v has room for one of %s", b, free)
 	}
 }
 
@@ -865,7 +983,7 @@ func withoutDownEndsAtFloor(c *checker, h *history) {
 			staysDown := h.problemsAt(node, b.call.until)&ineligible != 0
 			return staysDown && h.executionOf(b.call.release, node) == nil
 		})
-		numUp := len(webNodes) + h.limits.extraNodes - len(leftOut)
+		numUp := len(h.providersOf("web")) - len(leftOut)
 		c.require(numUp >= h.floorOf(b), "%v has succeeded without %s", b.call, leftOut)
 	}
 }
@@ -1359,9 +1477,11 @@ func repeatNeedsSafeguards(c *checker, h *history) {
 		"*SafeguardError that names the missing option.")
 
 	for _, call := range h.returned(runFunction) {
-		// WithoutDown or WithService may leave the excluded node out anyway.
+		// WithoutDown, WithService or the tag may leave the excluded node out anyway.
 		mayNotSelectIt := slices.ContainsFunc(h.exclusion.nodes, func(node string) bool {
-			return h.wasEver(node, ineligible, call.period)
+			lacksTag := h.tagOf(call) != "" && h.wasEver(node, tagMissing, call.period)
+			return h.wasEver(node, ineligible, call.period) || lacksTag ||
+				!slices.Contains(h.matchedBy(call), node)
 		})
 		if call.dropsSafeguard == 0 ||
 			c.except(call.wasCutOffAtStart(),
@@ -1430,6 +1550,7 @@ func statusAgreesWithCall(c *checker, h *history) {
 			c.except(hasOtherSelectors,
 				"Nodes that never come back: WithoutDown drops the node if the call uses the same "+
 					"selectors") ||
+			c.except(h.leavesFirstStageUnfinished(call), "RunStatus: across all of its calls") ||
 			c.except(h.missesNodeOfFirstCall(call),
 				"Every node has an outcome: cannot report a node that is missing from the catalog") ||
 			c.except(h.mayHaveLeftSessionAt(s.at),

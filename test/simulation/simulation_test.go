@@ -6,7 +6,8 @@
 // promise is then checked against that history. Read the files in this order:
 //
 //   - promises_test.go has the promises, and history_test.go the facts that they go by.
-//     services_test.go has those about each service of a run that names none.
+//     services_test.go has those about each service of a run that names none, and pools_test.go
+//     those about the nodes of a tag.
 //   - options_test.go, faults_test.go and fleets_test.go have the tables from which a trial takes its rows. A
 //     new option or fault is one more row there.
 //   - trials_test.go crosses the tables, and corners_test.go adds mixes that chance would rarely find.
@@ -22,6 +23,7 @@ import (
 	"fmt"
 	"os"
 	"runtime/debug"
+	"slices"
 	"sync"
 	"testing"
 
@@ -96,11 +98,11 @@ func chooseTrials(t *testing.T) []trial {
 	g := newGenerator(*seed)
 	switch {
 	case testing.Short(), testenv.HasRaceDetector():
-		return append(g.sample(250), g.sampleFleets(40)...)
+		return slices.Concat(g.sample(220), g.sampleFleets(40), g.samplePools(30))
 	case testenv.IsLong():
-		return append(g.crossAll(t), g.sampleFleets(500)...)
+		return slices.Concat(g.crossAll(t), g.sampleFleets(500), g.samplePools(500))
 	default:
-		return append(g.sample(1000), g.sampleFleets(80)...)
+		return slices.Concat(g.sample(900), g.sampleFleets(80), g.samplePools(100))
 	}
 }
 

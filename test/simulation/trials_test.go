@@ -33,6 +33,8 @@ type trial struct {
 	condition   fault
 	fleet       fleet
 
+	rollsBackAtOnce bool // the rollback's only size is 100%, whatever those of its deploy were
+
 	fault, secondFault     fault
 	faultAt, secondFaultAt moment
 }
@@ -54,6 +56,12 @@ var crossedDimensions = []dimension{
 
 var dimensions = slices.Concat(crossedDimensions, []dimension{
 	newDimension("fleet", 0, fleets, func(tr *trial) *fleet { return &tr.fleet }), // see sampleFleets
+
+	// See samplePools.
+	newDimension("pools", 0, pooledFleets, func(tr *trial) *fleet { return &tr.fleet }),
+	newDimension("floor", 0, floors, func(tr *trial) *string { return &tr.limits.floor }),
+	newDimension("rollback-at-once", 0, yes, func(tr *trial) *bool { return &tr.rollsBackAtOnce }),
+
 	newDimension("interrupt-at", 100, moments, func(tr *trial) *moment { return &tr.interruptAt }),
 	newDimension("fault", 100, faults, func(tr *trial) *fault { return &tr.fault }),
 	newDimension("at", 100, moments, func(tr *trial) *moment { return &tr.faultAt }),
@@ -96,6 +104,13 @@ func (c choice) trial() trial {
 	return tr
 }
 
+// drop removes the rows of some dimensions.
+func (c choice) drop(names ...string) {
+	for _, name := range names {
+		delete(c, name)
+	}
+}
+
 // parseTrial returns the trial with this name.
 func parseTrial(name string) (trial, error) {
 	chosen := choice{}
@@ -113,6 +128,9 @@ func parseTrial(name string) (trial, error) {
 			return trial{}, fmt.Errorf("-trial: %s is given twice", key)
 		}
 		chosen[key] = row
+	}
+	if chosen["fleet"] != "" && chosen["pools"] != "" {
+		return trial{}, errors.New("-trial: give either fleet= or pools=")
 	}
 
 	tr := chosen.trial()
@@ -137,6 +155,12 @@ func (tr trial) validate() error {
 		return errors.New("a mixed fleet needs a wait for all services, without extra nodes")
 	case tr.fleet.isMixed() && tr.selection.byServiceID:
 		return errors.New("a mixed fleet needs a selection without service IDs")
+	case tr.limits.waitsForService() && (tr.limits.batches == nil || tr.limits.allServices):
+		return errors.New("floor= needs limits with batches, and without a wait for all services")
+	case tr.fleet.pools != nil && (!tr.limits.waitsForService() || tr.selection.tag == ""):
+		return errors.New("pools= needs limits with a floor, and a selection by tag")
+	case tr.rollsBackAtOnce && !tr.limits.waitsForService():
+		return errors.New("rollback-at-once= needs limits with a floor")
 	case tr.selection.of(&call{number: 1}).liftsFloors && !tr.hasFloors(&call{number: 2}):
 		return errors.New("a selection that lifts the floors needs limits that give each service one")
 	case tr.limits.extraNodes > 0 && slices.Contains(tr.selectedBy(&call{}), "stage"):
@@ -190,20 +214,63 @@ func (g *generator) sampleFleets(size int) []trial {
 
 	var trials []trial
 	for i := range size {
-		given := choice{"fleet": fleetRows[i%len(fleetRows)], "limits": limits[g.random.IntN(len(limits))]}
+		given := choice{"fleet": fleetRows[i%len(fleetRows)], "limits": g.oneOf(limits...)}
 		chosen, isValid := g.complete(given, nil)
 		if !isValid {
 			continue
 		}
 		if g.random.IntN(2) == 0 {
-			for _, name := range []string{"fault", "at", "second-fault", "second-at"} {
-				delete(chosen, name)
-			}
+			chosen.drop("fault", "at", "second-fault", "second-at")
 		}
 		trials = append(trials, chosen.trial())
 	}
 	return trials
 }
+
+// samplePools returns trials that take the pooled fleets in turn, and deploy to them by tag. Most of them
+// roll back. Half have no fault and no faulty agent, so that they get as far as a floor lets them.
+func (g *generator) samplePools(size int) []trial {
+	fleetRows := slices.Sorted(maps.Keys(pooledFleets))
+	floorRows := slices.Sorted(maps.Keys(floors))
+	limits := where(slices.Sorted(maps.Keys(limitRows)), func(row string) bool {
+		return limitRows[row].waitsForService()
+	})
+	rollbacks := where(slices.Sorted(maps.Keys(workloads)), func(row string) bool {
+		return strings.HasPrefix(row, "rollback")
+	})
+
+	var trials []trial
+	for i := range size {
+		given := choice{
+			"pools":     fleetRows[i%len(fleetRows)],
+			"limits":    g.oneOf(limits...),
+			"floor":     g.oneOf(floorRows...),
+			"selection": g.oneOf("tag", "tag", "tags in stages", "tags in stages", "service ID"),
+		}
+		if g.random.IntN(3) > 0 {
+			given["workload"] = g.oneOf(rollbacks...)
+			given["rollback-at-once"] = "yes"
+		}
+		chosen, isValid := g.complete(given, nil)
+		if !isValid {
+			continue
+		}
+
+		if g.random.IntN(3) == 0 {
+			chosen.drop("floor")
+		}
+		if g.random.IntN(3) == 0 {
+			chosen.drop("rollback-at-once")
+		}
+		if g.random.IntN(2) == 0 {
+			chosen.drop("fault", "at", "second-fault", "second-at", "agent", "extra")
+		}
+		trials = append(trials, chosen.trial())
+	}
+	return trials
+}
+
+func (g *generator) oneOf(rows ...string) string { return rows[g.random.IntN(len(rows))] }
 
 type rowID struct{ dimension, row string }
 
