@@ -109,6 +109,10 @@ var corners = []string{
 	"workload=rollback, limits=health, selection=tag, without-down=yes, pools=2+2, " +
 		"fault=node leaves, at=second call",
 
+	// The rollback excludes a partner that is healthy, but has lost the tag.
+	"workload=rollback, limits=health, selection=tag, later=without web-2, " +
+		"release=drops its tags, pools=2+2",
+
 	// No pool holds these runs: it has only one node, the floor is 0, or the deploy gives no tag.
 	"workload=rollback, limits=floor in percent, selection=tag, pools=1+3",
 	"workload=rollback, limits=floor in percent, selection=tag, pools=2+2, floor=0",
