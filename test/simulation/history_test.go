@@ -831,9 +831,14 @@ func (h *history) sizeOf(b *batch) int {
 // pollTime is how old an answer about health may be while a call still acts on it.
 const pollTime = 2500 * time.Millisecond
 
-// lastPoll returns the period in which the call has last looked at health before the batch.
+// maxEventDelay is for how long a call retries the first event of a batch without looking at health again.
+const maxEventDelay = 5 * time.Second
+
+// lastPoll returns the period in which the call has last looked at health before the batch. The floor "does
+// not protect against a node that fails during the batch", which begins with its announcement.
 func (b batch) lastPoll() period {
-	return between(b.at-pollTime-3*b.call.latency, b.at)
+	from := min(b.at-pollTime, max(b.announcedAt, b.at-maxEventDelay))
+	return between(from-3*b.call.latency, b.at)
 }
 
 // sinceGate returns the period from the poll before the gate was asked about a node, until the batch.
