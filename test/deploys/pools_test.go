@@ -176,6 +176,12 @@ func TestRollbackKeepsThePoolsOfItsNodes(t *testing.T) {
 
 		f.rollBack("v1", allAtOnce, liftsFloors).mustSucceed().checkBatches("n1 n2")
 	})
+	runOnPools(t, "a partner without the tag", layout, func(_ *testing.T, f *fleet) {
+		f.on("v1", retags("new").script(), "n2")
+		f.deploy("v1", inProd).mustSucceed()
+
+		f.rollBack("v1", consulexec.WithoutNodes("n2")).checkPoolHalt("n1", "repair n2"+orAdd+orLift)
+	})
 	runOnPools(t, "further attempts", layout, func(_ *testing.T, f *fleet) {
 		f.on("v1", fails, "n2")
 		f.deploy("v1", inProd).mustFail()
