@@ -58,6 +58,55 @@ func (d damagedFleet) testTakingHeldNodes(t *testing.T) {
 	fleet.starts.checkStartedOnceOn(t, "app-1", "app-2")
 }
 
+// A halt names five services, or all that hold its first node. Here, those are the six of app-1.
+func (d damagedFleet) testUnnamedHold(t *testing.T) {
+	for _, service := range []string{"a", "b", "c", "d", "e", "f"} {
+		d.register(t, service, "app-1", "app-5")
+		d.crash(t, service, "app-5")
+	}
+	d.register(t, "db", "app-2", "app-5")
+	d.crash(t, "db", "app-5")
+	p := d.newPatch(t, "unnamed", "^app-[1-2]$")
+
+	output := p.call(t).check(t, 3, "service f can't spare app-1", "and 1 more")
+	p.takeHeld(t, output).check(t, 0)
+	p.starts.checkStartedOnceOn(t, "app-1")
+
+	p.call(t).check(t, 3, "service db can't spare app-2")
+	p.starts.checkStartedOnceOn(t, "app-1")
+}
+
+// originalCommandAdvice captures the flag that excludes an unhealthy node after a call without floors.
+var originalCommandAdvice = regexp.MustCompile(
+	`repeat the run's original command, without this call's -nodes and -min-available=0, and with (\S+)`)
+
+// The call that takes the held nodes breaks the first. A repeat without that one would take the last copy.
+func (d damagedFleet) testExcludingWithoutFloors(t *testing.T) {
+	d.register(t, "db", "app-1", "app-2", "app-5")
+	d.crash(t, "db", "app-5")
+	p := d.newPatch(t, "last-copy", "^app-[1-3]$")
+	p.effect = func(node string) {
+		if node == "app-1" {
+			d.crash(t, "db", node)
+		}
+	}
+
+	output := p.call(t).check(t, 3, "db can't spare app-1, app-2")
+	output = p.takeHeld(t, output).check(t, 2, "app-1: unhealthy")
+	p.call(t, findAdvice(t, output, originalCommandAdvice)...).check(t, 3, "db can't spare app-2")
+	p.starts.checkStartedOnceOn(t, "app-1", "app-3")
+}
+
+// takeHeld makes the call that the output advises for the held nodes. Later calls have the original flags.
+func (p *fleetPatch) takeHeld(t *testing.T, output string) recipeWait {
+	advice := findAdvice(t, output, heldNodesAdvice)
+	names, advisedSizes, noFloor := advice[0], advice[1], advice[2]
+
+	held := *p
+	held.script = replaceOnce(t, p.script, guideSizes, advisedSizes)
+	return held.call(t, names, noFloor)
+}
+
 // nameFirstAdvice captures the flag that starts a broken node ahead of the held ones.
 var nameFirstAdvice = regexp.MustCompile(`name \S+ first, with (\S+) before the other lists of nodes`)
 

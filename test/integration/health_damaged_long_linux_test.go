@@ -37,6 +37,8 @@ func TestRecipesAndAdviceProtectADamagedFleet(t *testing.T) {
 	t.Run("deregistering a stale instance frees its partner", fleet.testStaleInstance)
 	t.Run("excluding a failed node that serves frees its partner", fleet.testFailedNodeThatServes)
 	t.Run("the advice takes only the held nodes", fleet.testTakingHeldNodes)
+	t.Run("the advice takes no node of an unnamed service", fleet.testUnnamedHold)
+	t.Run("the advice to exclude a node restores the floors", fleet.testExcludingWithoutFloors)
 	t.Run("the advice starts the node that the command repairs", fleet.testNamingFirst)
 	t.Run("the call after the held nodes needs a selector", fleet.testCallWithoutSelector)
 	t.Run("the advice rolls back an excluded node", fleet.testRollbackOfExcludedNode)
@@ -103,7 +105,8 @@ func (d damagedFleet) testStaleInstance(t *testing.T) {
 	d.crash(t, "db", "app-5")
 	p := d.newPatch(t, "stale", "^app-[1-2]$")
 
-	const advice = "if an instance is gone permanently (app-5), deregister it"
+	const advice = "if an instance is gone permanently (app-5), deregister it, " +
+		"but replace a member of a quorum or a pair first"
 	p.call(t).check(t, 3, "db can't spare app-1", "(critical on app-5)", advice)
 	p.starts.checkStartedOnceOn(t, "app-2")
 
@@ -204,8 +207,12 @@ func (d damagedFleet) testUselessRollback(t *testing.T) {
 
 // register registers a passing service on the nodes, until the test ends.
 func (d damagedFleet) register(t *testing.T, service string, nodes ...string) {
+	d.registerWithTags(t, service, nil, nodes...)
+}
+
+func (d damagedFleet) registerWithTags(t *testing.T, service string, tags []string, nodes ...string) {
 	for _, node := range nodes {
-		instance := &api.AgentServiceRegistration{Name: service, Check: ttlCheck(node)}
+		instance := &api.AgentServiceRegistration{Name: service, Tags: tags, Check: ttlCheck(node)}
 		if err := d.cluster.Client(node).Agent().ServiceRegister(instance); err != nil {
 			t.Fatal(err)
 		}

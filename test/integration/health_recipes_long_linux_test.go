@@ -39,7 +39,8 @@ func (d damagedFleet) testRoles(t *testing.T) {
 	all := []string{"app-1", "app-2", "app-3", "app-4", "app-5", "app-6"}
 
 	plain := readRecipe(t, "reboot-12", "", damagedHealthyTime, patchDeadline)
-	d.newPatchOf(t, plain).call(t, "-dry-run").check(t, 3, "service db-primary can't spare app-4")
+	const seeRoles = `: if a check shows a role, see "Roles"`
+	d.newPatchOf(t, plain).call(t, "-dry-run").check(t, 3, "service db-primary can't spare app-4", seeRoles)
 
 	reboot := newMixedFleet(t, d.cluster, "reboot-13", services)
 	script := readRecipe(t, reboot.id, "", damagedHealthyTime, damagedRebootDeadline)
@@ -150,7 +151,7 @@ func (d damagedFleet) testRollbackWithoutNode(t *testing.T) {
 	reboot.bringBack(t)
 	reboot.takeBatchDown(t, wait.ended())
 	d.leave(t, "app-2")
-	wait.check(t, 2, "app-2: unhealthy")
+	wait.check(t, 2, "app-2: unhealthy", "Before you use a new ID, get app-2 back")
 	reboot.starts.checkStartedOnceOn(t, "app-1", "app-2")
 
 	rollBack := func(flags ...string) recipeWait {
