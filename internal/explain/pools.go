@@ -27,6 +27,9 @@ func (r Run) describePool() string {
 	if pool.IsOnlyObstacle && !repeatsOthers {
 		noFloor := cfg.Style.Option("WithMinAvailable", "0")
 		text += "; if nothing needs that tag, give " + noFloor + " for this call only"
+		if cfg.MinAvailable != nil {
+			text += ", in place of the run's value"
+		}
 	}
 	return text
 }

@@ -232,6 +232,7 @@ func TestPoolHaltsAtItsLastNode(t *testing.T) {
 			t.Errorf("the dry run has the error %v, want ErrMinAvailable", err)
 		}
 		f.deploy("v1", inProd, withoutDown).checkPoolHalt("n1", "repair n2"+orAdd+orLift).checkBatches("")
+		f.deploy("v1", inProd, keepsHalf).mustBeHeld(orLift + ", in place of the run's value;")
 
 		f.StartAgent("n2")
 		f.deploy("v1", inProd, withoutDown).mustSucceed().checkBatches("n1 | n2")
@@ -244,7 +245,9 @@ func TestPoolHaltsAtItsLastNode(t *testing.T) {
 	runOnPools(t, "only the service's floor holds", "prod prod stage", func(_ *testing.T, f *fleet) {
 		f.KillAgent("n3")
 
-		f.deploy("v1", inProd, keepsHalf).mustBeHeld("2 of 3 nodes of web healthy")
+		const removal = "through an agent in its datacenter"
+		f.deploy("v1", inProd, keepsHalf).mustBeHeld("2 of 3 nodes", removal+", but first replace it with")
+		f.deploy("v1", keepsHalf).mustBeHeld(removal + "; 2 of 3 nodes skipped")
 	})
 	runOnPools(t, "the command failed", layout, func(_ *testing.T, f *fleet) {
 		f.on("v1", fails, "n1")
