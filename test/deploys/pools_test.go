@@ -135,6 +135,7 @@ func TestCommandMayChangeTheTagOfItsPool(t *testing.T) {
 		f.on("v1", retags("new").script())
 
 		f.deploy("v1", inProd, oneByOne).mustSucceed().checkBatches("n1 | n2 | n3")
+		f.rollBack("v1", allAtOnce, named("n1"), withID("undo-first")).mustSucceed().checkBatches("n1")
 		f.rollBack("v1", allAtOnce).mustSucceed().checkBatches("n1 n2 | n3")
 	})
 }

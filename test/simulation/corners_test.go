@@ -113,6 +113,10 @@ var corners = []string{
 	"workload=rollback, limits=health, selection=tag, later=without web-2, " +
 		"release=drops its tags, pools=2+2",
 
+	// The same, but no node has the tag any more, as if it were a version.
+	"workload=rollback, limits=health, selection=tag, later=without web-2, " +
+		"release=drops tags everywhere, pools=2+2",
+
 	// No pool holds these runs: it has only one node, the floor is 0, or the deploy gives no tag.
 	"workload=rollback, limits=floor in percent, selection=tag, pools=1+3",
 	"workload=rollback, limits=floor in percent, selection=tag, pools=2+2, floor=0",

@@ -88,11 +88,15 @@ func (h *history) certainlyInPool(c *call, tag string) []string {
 
 // possiblyInPool returns the nodes that may belong to a call's pool. No node ever gains a tag, so they are
 // those that had the tag at first, unless they have lost it before the call and are not nodes of its run.
+// If no node has the tag any more, a rollback has no holder of it to protect, and counts its deploy's nodes.
 func (h *history) possiblyInPool(c *call, tag string) []string {
+	const unlisted = left | serviceMissing | tagMissing
+	hasTag := func(node string) bool { return !h.wasEver(node, unlisted, beginningOf(c)) }
+	isTagGone := c.release == rollback && !slices.ContainsFunc(h.taggedWith(tag), hasTag)
+
 	return where(h.taggedWith(tag), func(node string) bool {
-		isUnlisted := h.wasAlways(node, left|serviceMissing|tagMissing, c.period)
 		isOfItsRun := slices.Contains(c.targets().Nodes, node) || h.executionOf(c.release, node) != nil
-		return !isUnlisted || isOfItsRun
+		return !h.wasAlways(node, unlisted, c.period) || isOfItsRun || isTagGone && h.hasRunDeploy(node)
 	})
 }
 
