@@ -1538,15 +1538,21 @@ func statusAgreesWithCall(c *checker, h *history) {
 			continue
 		}
 
+		lacksVerdicts := false
 		for _, n := range s.Nodes {
-			if reported, _ := call.result.Node(n.Node); reported.State.Exited() {
+			reported, _ := call.result.Node(n.Node)
+			lacksVerdict := n.State == consulexec.StateUnverified && reported.State.Exited()
+			if c.except(lacksVerdict && call.cancelledAt != never,
+				"Stopping and resuming: A call that is cancelled just after its last wait") {
+				lacksVerdicts = true
+			} else if reported.State.Exited() {
 				c.require(n.State == reported.State, "%s is %s after %v", n.Node, n.State, call)
 			}
 		}
 
 		hasOtherSelectors := h.withoutDown && h.selection.first != nil && call.release == firstRelease
 		hasWrittenOff := h.writesOffNodeOf(call.release, call)
-		if call.err != nil ||
+		if call.err != nil || lacksVerdicts ||
 			c.except(hasOtherSelectors,
 				"Nodes that never come back: WithoutDown drops the node if the call uses the same "+
 					"selectors") ||
