@@ -157,6 +157,7 @@ func TestStderrIsReportedAlthoughAChildHoldsItOpen(t *testing.T) {
 		for _, test := range tests {
 			t.Run(fmt.Sprint(test.lines), func(t *testing.T) {
 				a := newAgent(t, sh, shellIsSh)
+				a.delayTimerUntil("command_has_ended") // on a busy machine, printing takes seconds
 				command := fmt.Sprint(lookPath(t, "seq"), " -f %07.0f ", test.lines, " >&2; ",
 					"{ until [ -e continue ]; do sleep 0.1; done; echo late >&2 && : >alive; } &")
 
