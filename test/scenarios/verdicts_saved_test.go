@@ -1,6 +1,7 @@
 package scenarios
 
 import (
+	"context"
 	"net/http"
 	"sync"
 	"testing"
@@ -105,6 +106,33 @@ func TestVerdictOutlivesTheSessionThatShouldSaveIt(t *testing.T) {
 		c.rollOut(checkedWeb(withoutFloor, consulexec.WithMaxFailures(2))...)
 
 		c.checkStatus("failed; n01: unhealthy, n02: exit 0")
+	})
+}
+
+// The call needs the lock to save the verdicts of its last wait, and is cancelled while it takes that lock.
+func TestNextCallVerifiesWhatACancelledCallCouldNotSave(t *testing.T) {
+	t.Parallel()
+	withCluster(t, webFleet(2), func(t *testing.T, c *cluster) {
+		ctx, cancel := context.WithCancel(t.Context())
+		defer cancel()
+		cancelAndRefuse := func(w http.ResponseWriter, r *http.Request, next http.Handler) {
+			cancel()
+			refuse(w, r, next)
+		}
+		c.atStartOn("n02", func() {
+			time.AfterFunc(minHealthyTime/2, func() { c.failTimes(1, isLocking, cancelAndRefuse) })
+		})
+
+		_, err := c.runContext(ctx, checkedWeb(withID, onFleet)...)
+
+		must(t, err)
+		c.checkStatus("interrupted; n01: exit 0, n02: unverified")
+
+		c.rollOut(checkedWeb()...)
+
+		c.checkStatus("succeeded; n01: exit 0, n02: exit 0")
+		c.checkTimesRun(1, "n01")
+		c.checkTimesRun(1, "n02")
 	})
 }
 
