@@ -98,11 +98,11 @@ func chooseTrials(t *testing.T) []trial {
 	g := newGenerator(*seed)
 	switch {
 	case testing.Short(), testenv.HasRaceDetector():
-		return slices.Concat(g.sample(220), g.sampleFleets(40), g.samplePools(30))
+		return slices.Concat(g.sample(250), g.sampleFleets(40), g.samplePools(30))
 	case testenv.IsLong():
 		return slices.Concat(g.crossAll(t), g.sampleFleets(500), g.samplePools(500))
 	default:
-		return slices.Concat(g.sample(900), g.sampleFleets(80), g.samplePools(100))
+		return slices.Concat(g.sample(1000), g.sampleFleets(80), g.samplePools(100))
 	}
 }
 
