@@ -51,8 +51,11 @@ func TestTimeLimitSurvivesFaults(t *testing.T) {
 				a := newAgent(t, sh, shellIsSh)
 				test.inject(a)
 
+				// Otherwise a busy machine could pass the deadline before the command starts.
+				a.patch("(run_timer)", "("+shellWait("[ -e ready ]")+"; run_timer)")
+
 				start := time.Now()
-				got := a.startCommand(Spec{Command: "exec sleep 50", Timeout: limit}).wait()
+				got := a.startCommand(Spec{Command: ": >ready; exec sleep 50", Timeout: limit}).wait()
 				elapsed := time.Since(start)
 
 				if got.trailer.Status != StatusTimedOut || !got.trailer.TimedOut || elapsed < limit {
