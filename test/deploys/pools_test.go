@@ -247,7 +247,8 @@ func TestPoolHaltsAtItsLastNode(t *testing.T) {
 		f.KillAgent("n3")
 
 		const removal = "through an agent in its datacenter"
-		f.deploy("v1", inProd, keepsHalf).mustBeHeld("2 of 3 nodes", removal+", but first replace it with")
+		const addFirst = ", but first add a node with its tags and another name"
+		f.deploy("v1", inProd, keepsHalf).mustBeHeld("2 of 3 nodes", removal+addFirst)
 		f.deploy("v1", keepsHalf).mustBeHeld(removal + "; 2 of 3 nodes skipped")
 	})
 	runOnPools(t, "the command failed", layout, func(_ *testing.T, f *fleet) {

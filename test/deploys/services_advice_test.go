@@ -45,7 +45,7 @@ func TestHaltAdvisesOnlyWhatWouldHelp(t *testing.T) {
 	})
 	runOnLayout(t, "a dead machine", "db db", func(_ *testing.T, f *fleet) {
 		f.KillAgent("n2")
-		f.patch("patch", withoutDown).checkAdvice(repair + remove + replace)
+		f.patch("patch", withoutDown).checkAdvice(repair + remove + replace + ", under another name")
 
 		f.Leave("n2")
 		f.patch("patch", withoutDown).mustSucceed()
