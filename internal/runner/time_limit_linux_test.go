@@ -55,13 +55,13 @@ func TestTimeLimitSurvivesFaults(t *testing.T) {
 				a.patch("(run_timer)", "("+shellWait("[ -e ready ]")+"; run_timer)")
 
 				start := time.Now()
-				got := a.startCommand(Spec{Command: ": >ready; exec sleep 50", Timeout: limit}).wait()
+				got := a.startCommand(Spec{Command: ": >ready; exec sleep 4321", Timeout: limit}).wait()
 				elapsed := time.Since(start)
 
 				if got.trailer.Status != StatusTimedOut || !got.trailer.TimedOut || elapsed < limit {
 					t.Errorf("got %v after %v, want a timeout after at least %v", got, elapsed, limit)
 				}
-				a.awaitProcessCount("sleep 50", 0)
+				a.awaitProcessCount("sleep 4321", 0)
 			})
 		})
 	}
