@@ -1,6 +1,7 @@
 package main
 
 import (
+	"crypto/rand"
 	"crypto/tls"
 	"crypto/x509"
 	"encoding/pem"
@@ -145,8 +146,13 @@ func TestTLSAndTokenComeFromFlagsAndEnvironment(t *testing.T) {
 func TestTokenAndJobFollowRedirectsOnlyWithinTheOrigin(t *testing.T) {
 	t.Parallel()
 
+	// Other processes may still be sending requests to a port that one of these servers reuses. So each
+	// server answers 404 unless the path begins with root.
+	root := "/" + rand.Text()
+	belowRoot := func(handler http.HandlerFunc) http.Handler { return http.StripPrefix(root, handler) }
+
 	cluster := fixture.NewCluster(t, fixture.AnsweringNode("a", "", 0))
-	otherOrigin := http.HandlerFunc(func(_ http.ResponseWriter, r *http.Request) {
+	otherOrigin := belowRoot(func(_ http.ResponseWriter, r *http.Request) {
 		t.Errorf("another origin got a request for %s", r.URL)
 	})
 	otherServer := httptest.NewServer(otherOrigin)
@@ -154,12 +160,12 @@ func TestTokenAndJobFollowRedirectsOnlyWithinTheOrigin(t *testing.T) {
 	otherTLSServer := httptest.NewTLSServer(otherOrigin)
 	defer otherTLSServer.Close()
 
-	// The gateway redirects from /old/PATH to TARGET/PATH.
+	// The gateway redirects from ROOT/old/PATH to TARGET/ROOT/PATH.
 	var target atomic.Value
 	var redirects atomic.Int32
-	gateway := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
+	gateway := httptest.NewServer(belowRoot(func(w http.ResponseWriter, r *http.Request) {
 		if token := r.Header.Get("X-Consul-Token"); token != "mine" {
-			t.Errorf("the gateway got the token %q, want mine", token)
+			t.Errorf("the gateway got the token %q for %s, want mine", token, r.URL)
 		}
 		path, isOld := strings.CutPrefix(r.URL.Path, "/old")
 		if !isOld {
@@ -167,7 +173,8 @@ func TestTokenAndJobFollowRedirectsOnlyWithinTheOrigin(t *testing.T) {
 			return
 		}
 		redirects.Add(1)
-		http.Redirect(w, r, target.Load().(string)+path+"?"+r.URL.RawQuery, http.StatusTemporaryRedirect)
+		location := target.Load().(string) + root + path + "?" + r.URL.RawQuery
+		http.Redirect(w, r, location, http.StatusTemporaryRedirect)
 	}))
 	defer gateway.Close()
 
@@ -189,7 +196,7 @@ func TestTokenAndJobFollowRedirectsOnlyWithinTheOrigin(t *testing.T) {
 			t.Run(test.name+" with "+flag, func(t *testing.T) {
 				target.Store(test.target)
 				redirects.Store(0)
-				cmd := newCommand(t, gateway.URL+"/old", flag, value, "true")
+				cmd := newCommand(t, gateway.URL+root+"/old", flag, value, "true")
 
 				if test.followed {
 					checkOutcome(t, cmd, outcome{stdout: fixture.AnyText})
