@@ -74,7 +74,7 @@ func TestRolloutsWaitForTheHealthOfTheirService(t *testing.T) {
 
 func testGoodRelease(t *testing.T, r *rollout) {
 	const healthyTime = shortHealthyTime + checkTimeout // the shortest that gets no warning
-	r.addService(t, httpCheck(t, time.Second, func(string) bool { return true }))
+	r.addService(t, r.httpCheck(t, time.Second, func(string) bool { return true }))
 	token, err := r.cluster.Token(operatorRules(r.agent))
 	if err != nil {
 		t.Fatal(err)
@@ -145,7 +145,7 @@ func (h *healthRequests) checkOneASecond(t *testing.T) {
 func testCrashAfterStart(t *testing.T, r *rollout) {
 	var isWaiting atomic.Bool
 	var numChecks atomic.Int32
-	r.addService(t, httpCheck(t, time.Second, func(node string) bool {
+	r.addService(t, r.httpCheck(t, time.Second, func(node string) bool {
 		return !r.hasRelease(t, node) || !isWaiting.Load() || numChecks.Add(1) <= 2
 	}))
 
@@ -197,7 +197,7 @@ func testServiceWithoutCheck(t *testing.T, r *rollout) {
 // The release is bad, and the minimum healthy time ends long before the next check.
 func testSlowCheck(t *testing.T, r *rollout) {
 	const interval = 15 * time.Second
-	r.addService(t, httpCheck(t, interval, func(node string) bool { return !r.hasRelease(t, node) }))
+	r.addService(t, r.httpCheck(t, interval, func(node string) bool { return !r.hasRelease(t, node) }))
 	minHealthyTime, numWarnings := time.Second, 1
 	if !reportsCheckIntervals(t, r.client()) {
 		minHealthyTime, numWarnings = 2*interval+checkTimeout, 0 // as the documentation advises
@@ -212,7 +212,7 @@ func testSlowCheck(t *testing.T, r *rollout) {
 
 func testVerySlowCheck(t *testing.T, r *rollout) {
 	const interval = 10_000 * time.Hour // the first check is at a random time within it
-	r.addService(t, httpCheck(t, interval, func(node string) bool { return !r.hasRelease(t, node) }))
+	r.addService(t, r.httpCheck(t, interval, func(node string) bool { return !r.hasRelease(t, node) }))
 
 	result := r.run(t, shortHealthyTime)
 
