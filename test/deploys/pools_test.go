@@ -219,6 +219,64 @@ func TestRollbackKeepsThePoolsOfItsNodes(t *testing.T) {
 	})
 }
 
+func TestRollbackAfterAScaleInKeepsAPercentageOfWhatRemains(t *testing.T) {
+	t.Parallel()
+
+	// scaleIn deploys to the pool, and lets all but its first nodes leave. It returns their exclusion.
+	scaleIn := func(f *fleet, size, numLeft int) consulexec.Option {
+		f.deploy("v1", inProd, allAtOnce, keepsHalf).mustSucceed()
+		for _, name := range f.names[numLeft:size] {
+			f.Leave(name)
+		}
+		return consulexec.WithoutNodes(f.names[numLeft:size]...)
+	}
+
+	runOnPools(t, "half have left", strings.Repeat("prod ", 60), func(t *testing.T, f *fleet) {
+		excludesGone := scaleIn(f, 60, 30)
+
+		for i, more := range (options{allAtOnce, withoutDown, excludesGone}) {
+			undo := f.rollBack("v1", allAtOnce, keepsHalf, more, withID(fmt.Sprint("undo-", i)))
+			undo.wait()
+			if len(undo.batches) != 2 || len(strings.Fields(undo.batches[0])) != 15 {
+				t.Errorf("%s has the batches %q, want two of 15 nodes", undo.ID(), undo.batches)
+			}
+		}
+		f.checkNumWith("v0", 30)
+	})
+
+	// With so many other nodes, the service's floor limits no batch.
+	layout := strings.Repeat("prod ", 8) + strings.Repeat("stage ", 12)
+	runOnPools(t, "the pool keeps its own half", layout, func(_ *testing.T, f *fleet) {
+		excludesGone := scaleIn(f, 8, 4)
+
+		f.rollBack("v1", allAtOnce, keepsHalf, excludesGone).mustSucceed().checkBatches("n1 n2 | n3 n4")
+	})
+	runOnPools(t, "a survivor is no pool of one", layout, func(_ *testing.T, f *fleet) {
+		excludesGone := scaleIn(f, 8, 1)
+
+		f.rollBack("v1", allAtOnce, keepsHalf, excludesGone).mustBeHeld("can't spare n1").checkBatches("")
+	})
+	runOnPools(t, "crashed machines still count", layout, func(_ *testing.T, f *fleet) {
+		f.deploy("v1", inProd, allAtOnce, keepsHalf).mustSucceed()
+		for _, name := range f.names[4:8] {
+			f.KillAgent(name)
+		}
+
+		f.rollBack("v1", allAtOnce, keepsHalf, withoutDown).mustSucceed().checkBatches("n1 | n2 | n3 | n4")
+	})
+	runOnPools(t, "so do the run's own nodes", layout, func(_ *testing.T, f *fleet) {
+		f.deploy("v1", inProd, allAtOnce, keepsHalf, named("n5 n6 n7 n8")).mustSucceed()
+		for _, name := range f.names[4:8] {
+			f.Leave(name)
+		}
+
+		rest := f.deploy("v1", inProd, allAtOnce, keepsHalf, named("n1 n2 n3 n4"),
+			consulexec.WithoutNodes(f.names[4:8]...))
+
+		rest.mustSucceed().checkBatches("n1 | n2 | n3 | n4")
+	})
+}
+
 const (
 	orAdd  = ", or add a node with that tag"
 	orLift = `; if nothing needs that tag, give WithMinAvailable("0") for this call only`

@@ -109,6 +109,10 @@ var corners = []string{
 	"workload=rollback, limits=health, selection=tag, without-down=yes, pools=2+2, " +
 		"fault=node leaves, at=second call",
 
+	// The pool has shrunk since the deploy, so its percentage is one node less.
+	"workload=rollback, limits=health, selection=tag, without-down=yes, pools=6+2, floor=60%, " +
+		"rollback-at-once=yes, fault=node leaves, at=second call",
+
 	// The rollback excludes a partner that is healthy, but has lost the tag.
 	"workload=rollback, limits=health, selection=tag, later=without web-2, " +
 		"release=drops its tags, pools=2+2",

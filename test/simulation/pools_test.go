@@ -66,14 +66,23 @@ func (h *history) wasStartedBy(tag, release, node string, t instant) bool {
 	return e != nil && e.from <= t && h.tagOf(e.call) == tag
 }
 
-// isCertainlyInPool reports whether a node certainly counts for the size of a call's pool.
+// undoesStartBy reports whether a call rolls back a deploy that has started a node by a tag.
+func (h *history) undoesStartBy(c *call, tag, node string) bool {
+	return c.release == rollback && h.wasStartedBy(tag, h.lastDeploy(), node, c.from)
+}
+
+// isCertainlyInPool reports whether a node certainly keeps a partner from being a pool of one in a call. A
+// node of the undone deploy does so even if it is gone.
 func (h *history) isCertainlyInPool(c *call, tag, node string) bool {
+	return h.undoesStartBy(c, tag, node) || h.isCertainlyInPercentage(c, tag, node)
+}
+
+// isCertainlyInPercentage reports whether the percentage of a call's pool certainly refers to a node.
+func (h *history) isCertainlyInPercentage(c *call, tag, node string) bool {
 	switch {
-	case c.release == rollback && h.wasStartedBy(tag, h.lastDeploy(), node, c.from):
-		return true // even if it is gone
 	case h.wasStartedBy(tag, c.release, node, c.from):
 		return true // or a repeat would take the node at which the first call has halted
-	case h.tagOf(c) == tag && h.isToStart(c, node):
+	case (h.tagOf(c) == tag || h.undoesStartBy(c, tag, node)) && h.isToStart(c, node):
 		return true // even if it has lost the tag
 	default:
 		mayBeUnlisted := h.wasEver(node, left|serviceMissing|tagMissing, beginningOf(c))
@@ -81,7 +90,7 @@ func (h *history) isCertainlyInPool(c *call, tag, node string) bool {
 	}
 }
 
-// certainlyInPool returns the nodes that certainly count for the size of a call's pool.
+// certainlyInPool returns the nodes that satisfy isCertainlyInPool.
 func (h *history) certainlyInPool(c *call, tag string) []string {
 	return where(h.taggedWith(tag), func(node string) bool { return h.isCertainlyInPool(c, tag, node) })
 }
@@ -115,6 +124,13 @@ func (h *history) poolFloor(size int) int {
 		floor = min(floor, 1)
 	}
 	return max(min(floor, size-1), 0)
+}
+
+// smallestPoolFloor returns the floor that a call's pool certainly has.
+func (h *history) smallestPoolFloor(c *call, tag string) int {
+	pool := h.certainlyInPool(c, tag)
+	counted := where(pool, func(node string) bool { return h.isCertainlyInPercentage(c, tag, node) })
+	return min(h.poolFloor(len(pool)), numNodes(h.limits.floor, len(counted)))
 }
 
 // mayFillPoolOf reports whether a batch of an intact service may have all that a pool of a node can spare.

@@ -853,14 +853,15 @@ func keepsFloor(c *checker, h *history) {
 func poolKeepsItsFloor(c *checker, h *history) {
 	c.promises("The floor: A batch leaves the same percentage of the pool, or one node if the floor is a " +
 		"number, but never needs all of it. A rollback has the pool of each tag by which its nodes were " +
-		"started, even if it gives no tag.")
+		"started, even if it gives no tag. The undone deploy's other nodes keep a survivor from being a " +
+		"pool of one.")
 	if !h.limits.waitsForService() {
 		return
 	}
 
 	for _, b := range h.batches() {
 		for _, tag := range h.certainPoolsOf(b.call) {
-			floor := h.poolFloor(len(h.certainlyInPool(b.call, tag)))
+			floor := h.smallestPoolFloor(b.call, tag)
 			members := h.possiblyInPool(b.call, tag)
 			taken := where(b.starts, func(e *execution) bool {
 				return h.isCertainlyInPool(b.call, tag, e.node) && !c.except(h.mayHaveBeenOut(b, e),
