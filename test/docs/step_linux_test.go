@@ -79,13 +79,27 @@ type pipeline struct {
 	shell string // runs step.sh
 	dir   string
 	srv   *exectest.Server
+
+	stepFile   string // in dir
+	releaseKey string // under which the step stores the last good release
 }
 
 // newPipeline returns a pipeline whose last good release is v1. Its nodes run install in place of the script.
 func newPipeline(t *testing.T, shell string, install exectest.Handler) *pipeline {
+	return newPipelineOn(t, shell, startIdempotentRunCluster(t, "web", install))
+}
+
+func newPipelineOn(t *testing.T, shell string, srv *exectest.Server) *pipeline {
 	testenv.RequireProgram(t, shell)
 
-	p := &pipeline{t: t, shell: shell, dir: t.TempDir(), srv: startIdempotentRunCluster(t, "web", install)}
+	p := &pipeline{
+		t:          t,
+		shell:      shell,
+		dir:        t.TempDir(),
+		srv:        srv,
+		stepFile:   "step.sh",
+		releaseKey: "releases/web",
+	}
 	writeStep := shortenWaits.Replace(testutil.WriteDeployFile(t, "step.sh"))
 	storeRelease := testutil.DocBlock(t, rollingDeploysPage, "releases/web v1")
 	p.run(writeConsulKV + writeDeployScript(t) + writeStep + storeRelease)
@@ -106,7 +120,7 @@ func (p *pipeline) run(commands string) string {
 // step returns the command for a job. variables are such as "RUN=1 ATTEMPT=1 NEW=v2". It runs in another
 // directory than its own, and with -e, as in most CI systems.
 func (p *pipeline) step(variables string) *exec.Cmd {
-	cmd := p.command(variables, p.shell, "-e", filepath.Join(p.dir, "step.sh"))
+	cmd := p.command(variables, p.shell, "-e", filepath.Join(p.dir, p.stepFile))
 	cmd.Dir = "/"
 	return cmd
 }
@@ -168,7 +182,8 @@ func (j *job) check(wantLastLine, wantStored string) string {
 	if j.stderr.Len() > 0 {
 		t.Errorf("got the standard error %q, want none", &j.stderr)
 	}
-	if got := strings.TrimSpace(j.pipeline.run("cat releases/web || true")); got != wantStored {
+	stored := j.pipeline.run("cat " + j.pipeline.releaseKey + " || true")
+	if got := strings.TrimSpace(stored); got != wantStored {
 		t.Errorf("the stored release is %q, want %q", got, wantStored)
 	}
 	return log
