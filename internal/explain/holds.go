@@ -121,18 +121,16 @@ func remedies(cfg *settings.Settings, holds []rollout.Hold) []string {
 
 	// The advice names the nodes, because removing the other ones would not help.
 	var removals []string
-	replaceFirst := ", but replace a member of a quorum or a pair first"
+	removal := rollout.Deregister
 	if names := namesFor(rollout.Deregister); names != "" {
 		removals = append(removals, "if an instance is gone permanently ("+names+"), deregister it")
 	}
 	if names := namesFor(rollout.RemoveAgent); names != "" {
 		removals = append(removals, "if a machine is gone permanently ("+names+"), "+howToRemove(cfg))
-		replaceFirst += ", under another name" // or force-leave would remove the new machine
+		removal = rollout.RemoveAgent
 	}
 	if removals != nil {
-		// Two survivors of a quorum of three would look like an intact pair, and the survivor of a pair
-		// would have no floor.
-		steps = append(steps, strings.Join(removals, "; ")+replaceFirst)
+		steps = append(steps, strings.Join(removals, "; ")+howToReplaceFirst(removal))
 	}
 	return steps
 }

@@ -304,9 +304,9 @@ func TestPoolHaltsAtItsLastNode(t *testing.T) {
 	runOnPools(t, "only the service's floor holds", "prod prod stage", func(_ *testing.T, f *fleet) {
 		f.KillAgent("n3")
 
-		const removal = "through an agent in its datacenter"
-		const addFirst = ", but first add a node with its tags and another name"
-		f.deploy("v1", inProd, keepsHalf).mustBeHeld("2 of 3 nodes", removal+addFirst)
+		const removal = "through an agent in its datacenter" + replaceMachine
+		const withTags = "; replace a tagged node likewise, with its tags"
+		f.deploy("v1", inProd, keepsHalf).mustBeHeld("2 of 3 nodes", removal+withTags)
 		f.deploy("v1", keepsHalf).mustBeHeld(removal + "; 2 of 3 nodes skipped")
 	})
 	runOnPools(t, "the command failed", layout, func(_ *testing.T, f *fleet) {

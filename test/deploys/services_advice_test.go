@@ -14,6 +14,14 @@ import (
 // rolesOr begins the advice if a check is critical.
 const rolesOr = `if a check shows a role, see "Roles" in docs/rolling-deploys.md; else `
 
+// These follow the advice to deregister an instance, and to remove a machine.
+const (
+	replaceInstance = ", but first replace a member of a quorum or a pair, " +
+		"and wait until the service runs there"
+	replaceMachine = ", but first replace a member of a quorum or a pair, under another name, " +
+		"and wait until the service runs there"
+)
+
 // checkAdvice checks the steps that a halt lists between its reasons and its last resort.
 func (c *call) checkAdvice(steps string) {
 	c.t.Helper()
@@ -27,13 +35,12 @@ func TestHaltAdvisesOnlyWhatWouldHelp(t *testing.T) {
 		deregister = "; if an instance is gone permanently (n2), deregister it"
 		remove     = `; if a machine is gone permanently (n2), remove it with ` +
 			`"consul force-leave -prune NODE" through an agent in its datacenter`
-		replace = ", but replace a member of a quorum or a pair first"
 	)
 	withoutSecond := consulexec.WithoutNodes("n2")
 	dies := change(func(f *fleet, node string) { f.after(minHealthyTime/2, func() { f.KillAgent(node) }) })
 
 	runOnLayout(t, "a critical instance", "db db!", func(_ *testing.T, f *fleet) {
-		f.patch("patch").checkAdvice(rolesOr + repair + deregister + replace)
+		f.patch("patch").checkAdvice(rolesOr + repair + deregister + replaceInstance)
 
 		f.SetServices("n2")
 		f.patch("patch").mustSucceed()
@@ -45,10 +52,15 @@ func TestHaltAdvisesOnlyWhatWouldHelp(t *testing.T) {
 	})
 	runOnLayout(t, "a dead machine", "db db", func(_ *testing.T, f *fleet) {
 		f.KillAgent("n2")
-		f.patch("patch", withoutDown).checkAdvice(repair + remove + replace + ", under another name")
+		f.patch("patch", withoutDown).checkAdvice(repair + remove + replaceMachine)
 
 		f.Leave("n2")
 		f.patch("patch", withoutDown).mustSucceed()
+	})
+	runOnLayout(t, "both", "db db db! db", func(_ *testing.T, f *fleet) {
+		f.KillAgent("n2")
+
+		f.patch("patch", named("n1")).mustBeHeld("(n3), deregister it" + remove + replaceMachine + ";")
 	})
 	runOnLayout(t, "a machine that died in the undone run", "db db", func(_ *testing.T, f *fleet) {
 		f.on("v1", dies.script(), "n2")

@@ -175,31 +175,35 @@ func (d damagedFleet) testCallWithoutSelector(t *testing.T) {
 	p.starts.checkStartedOnceOn(t, "app-1", "app-2")
 }
 
-// removalAdvice captures a dead machine, and the arguments of the consul command that removes a node.
-var removalAdvice = regexp.MustCompile(
-	`if a machine is gone permanently \((\S+)\), remove it with "consul ([^"]+)"`)
+// removalAdvice captures the arguments of the consul command that removes a node.
+var removalAdvice = regexp.MustCompile(`remove it with "consul ([^"]+)"`)
 
-func (d damagedFleet) testRemovedMachine(t *testing.T) {
+// removeAsAdvised removes a dead machine with the command in the output of a call.
+func (d damagedFleet) removeAsAdvised(t *testing.T, output, machine string) {
 	consul, err := devcluster.Binary(t.Context())
 	if err != nil {
 		t.Fatal(err)
 	}
-	d.register(t, "db", "app-4", "app-5")
-	d.kill(t, "app-5")
-	p := d.newPatch(t, "removed", "^app-[3-5]$")
 
-	output := p.call(t).check(t, 3, "db can't spare app-4")
-	p.starts.checkStartedOnceOn(t, "app-3")
-
-	advice := findAdvice(t, output, removalAdvice)
-	machine, arguments := advice[0], advice[1]
+	arguments := findAdvice(t, output, removalAdvice)[0]
 	removal := recipeCommand + " " + replaceOnce(t, arguments, "NODE", machine) + "\n"
 	d.shell.start(t, removal, consul).check(t, 0)
 	waitUntil(t, machine+" is gone from the catalog", func() bool {
 		entry, _, err := d.cluster.Client("ops-1").Catalog().Node(machine, nil)
 		return err == nil && entry == nil
 	})
+}
 
+func (d damagedFleet) testRemovedMachine(t *testing.T) {
+	const machine = "app-5"
+	d.register(t, "db", "app-4", machine)
+	d.kill(t, machine)
+	p := d.newPatch(t, "removed", "^app-[3-5]$")
+
+	output := p.call(t).check(t, 3, "db can't spare app-4", "if a machine is gone permanently ("+machine+")")
+	p.starts.checkStartedOnceOn(t, "app-3")
+
+	d.removeAsAdvised(t, output, machine)
 	p.call(t).check(t, 3, machine)
 	p.starts.checkStartedOnceOn(t, "app-3", "app-4")
 

@@ -106,7 +106,7 @@ func (d damagedFleet) testStaleInstance(t *testing.T) {
 	p := d.newPatch(t, "stale", "^app-[1-2]$")
 
 	const advice = "if an instance is gone permanently (app-5), deregister it, " +
-		"but replace a member of a quorum or a pair first"
+		"but first replace a member of a quorum or a pair, and wait until the service runs there"
 	p.call(t).check(t, 3, "db can't spare app-1", "(critical on app-5)", advice)
 	p.starts.checkStartedOnceOn(t, "app-2")
 
