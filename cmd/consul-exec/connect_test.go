@@ -1,7 +1,6 @@
 package main
 
 import (
-	"crypto/rand"
 	"crypto/tls"
 	"crypto/x509"
 	"encoding/pem"
@@ -146,13 +145,8 @@ func TestTLSAndTokenComeFromFlagsAndEnvironment(t *testing.T) {
 func TestTokenAndJobFollowRedirectsOnlyWithinTheOrigin(t *testing.T) {
 	t.Parallel()
 
-	// Other processes may still be sending requests to a port that one of these servers reuses. So each
-	// server answers 404 unless the path begins with root.
-	root := "/" + rand.Text()
-	belowRoot := func(handler http.HandlerFunc) http.Handler { return http.StripPrefix(root, handler) }
-
 	cluster := fixture.NewCluster(t, fixture.AnsweringNode("a", "", 0))
-	otherOrigin := belowRoot(func(_ http.ResponseWriter, r *http.Request) {
+	otherOrigin := http.HandlerFunc(func(_ http.ResponseWriter, r *http.Request) {
 		t.Errorf("another origin got a request for %s", r.URL)
 	})
 	otherServer := httptest.NewServer(otherOrigin)
@@ -160,12 +154,14 @@ func TestTokenAndJobFollowRedirectsOnlyWithinTheOrigin(t *testing.T) {
 	otherTLSServer := httptest.NewTLSServer(otherOrigin)
 	defer otherTLSServer.Close()
 
-	// The gateway redirects from ROOT/old/PATH to TARGET/ROOT/PATH.
+	// The gateway redirects from /old/PATH to TARGET/PATH.
 	var target atomic.Value
 	var redirects atomic.Int32
-	gateway := httptest.NewServer(belowRoot(func(w http.ResponseWriter, r *http.Request) {
-		if token := r.Header.Get("X-Consul-Token"); token != "mine" {
-			t.Errorf("the gateway got the token %q for %s, want mine", token, r.URL)
+	gateway := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
+		// On a busy machine, the client may ping the gateway. Only that request has no token.
+		isPing := r.Method == http.MethodGet && r.RequestURI == "/v1/"
+		if token := r.Header.Get("X-Consul-Token"); token != "mine" && !isPing {
+			t.Errorf("the gateway got the token %q for %s %s, want mine", token, r.Method, r.URL)
 		}
 		path, isOld := strings.CutPrefix(r.URL.Path, "/old")
 		if !isOld {
@@ -173,8 +169,7 @@ func TestTokenAndJobFollowRedirectsOnlyWithinTheOrigin(t *testing.T) {
 			return
 		}
 		redirects.Add(1)
-		location := target.Load().(string) + root + path + "?" + r.URL.RawQuery
-		http.Redirect(w, r, location, http.StatusTemporaryRedirect)
+		http.Redirect(w, r, target.Load().(string)+path+"?"+r.URL.RawQuery, http.StatusTemporaryRedirect)
 	}))
 	defer gateway.Close()
 
@@ -196,7 +191,7 @@ func TestTokenAndJobFollowRedirectsOnlyWithinTheOrigin(t *testing.T) {
 			t.Run(test.name+" with "+flag, func(t *testing.T) {
 				target.Store(test.target)
 				redirects.Store(0)
-				cmd := newCommand(t, gateway.URL+root+"/old", flag, value, "true")
+				cmd := newCommand(t, gateway.URL+"/old", flag, value, "true")
 
 				if test.followed {
 					checkOutcome(t, cmd, outcome{stdout: fixture.AnyText})
