@@ -357,6 +357,18 @@ func TestPoolOffersNoFloorOnlyForTheLastNodeToStart(t *testing.T) {
 			t.Errorf("got the error %q, want it not to offer a lower floor", text)
 		}
 	})
+	runOnPools(t, "a silent node", "prod prod stage stage", func(_ *testing.T, f *fleet) {
+		f.deploy("v1", inStage).mustSucceed()
+		f.deploy("v1", inProd).mustSucceed()
+		f.KillAgent("n2")
+		thaw := f.freeze("n4")
+
+		// A repeated call would also start n4, which may answer by then.
+		f.rollBack("v1", allAtOnce, withoutDown).mustBeHeld("repair n2" + orAdd + "; no response from 1 of")
+
+		thaw()
+		f.rollBack("v1", allAtOnce, withoutDown).checkPoolHalt("n1", "repair n2"+orAdd+orLift)
+	})
 	runOnPools(t, "a dry run", "prod prod stage stage", func(t *testing.T, f *fleet) {
 		f.deploy("v1", inStage).mustSucceed()
 		f.deploy("v1", inProd).mustSucceed()
