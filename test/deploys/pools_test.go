@@ -183,6 +183,13 @@ func TestRollbackKeepsThePoolsOfItsNodes(t *testing.T) {
 
 		f.rollBack("v1", consulexec.WithoutNodes("n2")).checkPoolHalt("n1", "repair n2"+orAdd+orLift)
 	})
+	runOnPools(t, "a partner that it has left without the tag", layout, func(_ *testing.T, f *fleet) {
+		f.deploy("v1", inProd).mustSucceed()
+		f.on("v0", retags("old").script(), "n2")
+		f.rollBack("v1", named("n2")).mustSucceed()
+
+		f.rollBack("v1", named("n1")).mustBeHeld("can't spare n1")
+	})
 	runOnPools(t, "further attempts", layout, func(_ *testing.T, f *fleet) {
 		f.on("v1", fails, "n2")
 		f.deploy("v1", inProd).mustFail()
@@ -274,6 +281,15 @@ func TestRollbackAfterAScaleInKeepsAPercentageOfWhatRemains(t *testing.T) {
 			consulexec.WithoutNodes(f.names[4:8]...))
 
 		rest.mustSucceed().checkBatches("n1 | n2 | n3 | n4")
+	})
+	runOnPools(t, "also those of a rollback", layout, func(_ *testing.T, f *fleet) {
+		f.deploy("v1", inProd, allAtOnce, keepsHalf).mustSucceed()
+		f.on("v0", leavesGossip.script(), f.names[:4]...)
+		f.rollBack("v1", allAtOnce, keepsHalf).mustFail(consulexec.ErrHalted).checkBatches("n1 n2 n3 n4")
+
+		rest := f.rollBack("v1", allAtOnce, keepsHalf, consulexec.WithoutNodes(f.names[:4]...))
+
+		rest.mustSucceed().checkBatches("n5 | n6 | n7 | n8")
 	})
 }
 

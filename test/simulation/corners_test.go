@@ -109,7 +109,9 @@ var corners = []string{
 	"workload=rollback, limits=health, selection=tag, without-down=yes, pools=2+2, " +
 		"fault=node leaves, at=second call",
 
-	// The pool has shrunk since the deploy, so its percentage is one node less.
+	// The pool has shrunk since the deploy. That lowers its floor at 60%, but not at 50%.
+	"workload=rollback, limits=health, selection=tag, without-down=yes, pools=6+2, floor=50%, " +
+		"rollback-at-once=yes, fault=node leaves, at=second call",
 	"workload=rollback, limits=health, selection=tag, without-down=yes, pools=6+2, floor=60%, " +
 		"rollback-at-once=yes, fault=node leaves, at=second call",
 

@@ -82,6 +82,8 @@ func (h *history) isCertainlyInPercentage(c *call, tag, node string) bool {
 	switch {
 	case h.wasStartedBy(tag, c.release, node, c.from):
 		return true // or a repeat would take the node at which the first call has halted
+	case h.undoesStartBy(c, tag, node) && h.wasStartedBy("", rollback, node, c.from):
+		return true // even if it is gone
 	case (h.tagOf(c) == tag || h.undoesStartBy(c, tag, node)) && h.isToStart(c, node):
 		return true // even if it has lost the tag
 	default:
