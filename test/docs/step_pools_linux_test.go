@@ -27,23 +27,26 @@ func fromPoolsSection(t *testing.T, code string) string {
 	return code
 }
 
-// startPools returns the pipelines of the pools prod, with web-01 and web-02, and preprod, with web-03 and
-// web-04. They share one KV store. The release "bad" fails on the second node of each pool.
-func startPools(t *testing.T, installs *installLog) (prod, preprod *pipeline) {
+// startPools returns the pipelines of two pools of this size: prod, which begins with web-01, and preprod.
+// They share one KV store. The release "bad" fails on the last node of each pool.
+func startPools(t *testing.T, size int, installs *installLog) (prod, preprod *pipeline) {
+	names := webNodeNames(1, 2*size)
 	install := func(ctx context.Context, job *exectest.Job) int {
-		status := installs.install(ctx, job)
-		if job.Node == "web-04" && job.Args[0] == "bad" {
+		installs.install(ctx, job)
+		isLast := job.Node == names[size-1] || job.Node == names[2*size-1]
+		if isLast && job.Args[0] == "bad" {
 			return 1
 		}
-		return status
+		return 0
 	}
-	srv := exectest.NewServer(
-		exectest.Node("srv-1", exectest.ExecDisabled()),
-		testutil.Node("web-01", install, exectest.WithService("web", "prod")),
-		testutil.Node("web-02", install, exectest.WithService("web", "prod")),
-		testutil.Node("web-03", install, exectest.WithService("web", "preprod")),
-		testutil.Node("web-04", install, exectest.WithService("web", "preprod")),
-	)
+
+	nodes := []exectest.Option{exectest.Node("srv-1", exectest.ExecDisabled())}
+	for i := range size {
+		nodes = append(nodes,
+			testutil.Node(names[i], install, exectest.WithService("web", "prod")),
+			testutil.Node(names[size+i], install, exectest.WithService("web", "preprod")))
+	}
+	srv := exectest.NewServer(nodes...)
 	t.Cleanup(srv.Close)
 
 	p := newPipelineOn(t, "sh", srv)
@@ -95,7 +98,7 @@ func (l *installLog) check(t *testing.T, want string) {
 func TestEachPoolRollsBackToItsOwnRelease(t *testing.T) {
 	t.Parallel()
 	var installs installLog
-	prod, preprod := startPools(t, &installs)
+	prod, preprod := startPools(t, 2, &installs)
 
 	prod.start(prod.step("RUN=1 ATTEMPT=1 NEW=v2")).check("job succeeded: v2 is deployed", "v2")
 	installs.check(t, "web-01:v2 web-02:v2")
@@ -115,7 +118,7 @@ func TestEachPoolRollsBackToItsOwnRelease(t *testing.T) {
 func TestStepOfAPoolSparesTheSurvivorOfAPair(t *testing.T) {
 	t.Parallel()
 	var installs installLog
-	prod, _ := startPools(t, &installs)
+	prod, _ := startPools(t, 2, &installs)
 	prod.srv.Leave("web-02")
 
 	prod.start(prod.step("RUN=1 ATTEMPT=1 NEW=v2")).check(notSucceeded("v2"), "v1")
@@ -130,18 +133,27 @@ func TestStepOfAPoolSparesTheSurvivorOfAPair(t *testing.T) {
 func TestStepOfAPoolGetsPastADeadPoolWithANumberAsItsFloor(t *testing.T) {
 	t.Parallel()
 	var installs installLog
-	prod, _ := startPools(t, &installs)
-	prod.srv.SetHealth("web-03", "web", api.HealthCritical)
-	prod.srv.SetHealth("web-04", "web", api.HealthCritical)
+	prod, _ := startPools(t, 4, &installs)
+	setPreprod := func(health string) {
+		for _, name := range webNodeNames(5, 8) {
+			prod.srv.SetHealth(name, "web", health)
+		}
+	}
+	setPreprod(api.HealthCritical)
 
 	prod.start(prod.step("RUN=1 ATTEMPT=1 NEW=v2")).check(notSucceeded("v2"), "v1")
 	installs.check(t, "")
 
-	prod.editStep("-min-available=50%", fromPoolsSection(t, "-min-available")+"=1")
-	prod.editStep("-batches=100%", "-batches="+fromPoolsSection(t, "50%"))
+	prod.editStep("-min-available=50%", fromPoolsSection(t, "-min-available")+"=2")
+	prod.editStep(fromPoolsSection(t, "-batches=100%"), "-batches="+fromPoolsSection(t, "50%"))
 	prod.start(prod.step("RUN=1 ATTEMPT=2 NEW=v2")).check("job succeeded: v2 is deployed", "v2")
-	installs.check(t, "web-01:v2 web-02:v2")
 
-	prod.start(prod.step("RUN=2 ATTEMPT=1 NEW=bad")).check(rolledBack("bad", "v2"), "v2")
-	installs.check(t, "web-01:bad web-02:bad web-02:v2 web-01:v2")
+	// Once the other pool meets the number, only the sizes keep half of this pool serving.
+	setPreprod(api.HealthPassing)
+	log := prod.start(prod.step("RUN=2 ATTEMPT=1 NEW=bad")).check(rolledBack("bad", "v2"), "v2")
+
+	_, rollback, _ := strings.Cut(log, "rolling back to v2")
+	if want := "batch 1 of 2: web-[01,04]\n"; !strings.Contains(rollback, want) {
+		t.Errorf("want %q in the rollback, got:\n%s", want, log)
+	}
 }
