@@ -853,7 +853,7 @@ func keepsFloor(c *checker, h *history) {
 func poolKeepsItsFloor(c *checker, h *history) {
 	c.promises("The floor: A batch leaves the same percentage of the pool, or one node if the floor is a " +
 		"number, but never needs all of it. A rollback has the pool of each tag by which its nodes were " +
-		"started, even if it gives no tag. The undone deploy's nodes that left the pool only keep a " +
+		"started, even if it gives no tag. The undone deploy's other former members only keep a " +
 		"survivor from being a pool of one.")
 	if !h.limits.waitsForService() {
 		return
