@@ -88,6 +88,20 @@ func TestBatchesKeepTheFloorOfThePool(t *testing.T) {
 		"broken nodes":          {layout: "prod prod! prod! stage", want: "n2 n3 | n1"},
 		"warnings":              {layout: "prod prod? stage", want: "n2 | n1"},
 
+		"a repair comes first": {layout: "prod prod prod!" + stage, floor: "50%", want: "n3 | n1 | n2"},
+		"as do several": {
+			layout: "prod prod prod! prod!" + stage, floor: "50%", want: "n3 n4 | n1 n2",
+		},
+		"unless the pool keeps its floor": {
+			layout: "prod prod prod prod!" + stage, floor: "50%", want: "n4 n1 | n2 n3",
+		},
+		"also with a warning": {
+			layout: "prod prod? prod!" + stage, floor: "50%", want: "n3 | n1 | n2",
+		},
+		"still short after a repair": {
+			layout: "prod prod prod! prod! prod!" + stage, floor: "60%", nodes: "n1 n2 n3",
+			want: "n3 | n1 | n2",
+		},
 		"below the percentage": {
 			layout: "prod prod prod prod! prod!" + stage, floor: "60%", nodes: "n1 n2 n3",
 			want: "n1 | n2 | n3",
@@ -223,6 +237,36 @@ func TestRollbackKeepsThePoolsOfItsNodes(t *testing.T) {
 
 		f.tag("n3", "prod")
 		f.rollBack("v1", withoutSecond).mustSucceed().checkBatches("n1")
+	})
+}
+
+func TestRollbackRepairsAPoolBeforeItTakesAServingNode(t *testing.T) {
+	t.Parallel()
+	const layout = "prod prod prod stage stage stage"
+	breakSecond := func(f *fleet) {
+		f.on("v1", retags("prod!").script(), "n2")
+		f.deploy("v1", inProd, keepsHalf).mustFail(consulexec.ErrHalted).checkBatches("n1 | n2")
+	}
+
+	runOnPools(t, "the repair succeeds", layout, func(_ *testing.T, f *fleet) {
+		breakSecond(f)
+		f.on("v0", retags("prod").script())
+
+		f.rollBack("v1", allAtOnce, keepsHalf).mustSucceed().checkBatches("n2 | n1")
+	})
+	runOnPools(t, "the repair fails", layout, func(_ *testing.T, f *fleet) {
+		breakSecond(f)
+		f.on("v0", fails, "n2")
+
+		f.rollBack("v1", allAtOnce, keepsHalf).mustFail(consulexec.ErrHalted).checkBatches("n2")
+	})
+	runOnPools(t, "another pool does not wait", layout+" other other", func(_ *testing.T, f *fleet) {
+		f.deploy("v1", inStage, keepsHalf).mustSucceed()
+		f.deploy("v1", inProd, keepsHalf).mustSucceed()
+		f.tag("n2", "prod!")
+		f.on("v0", retags("prod").script(), "n2")
+
+		f.rollBack("v1", allAtOnce, keepsHalf).mustSucceed().checkBatches("n2 n4 | n1 n5 | n3 n6")
 	})
 }
 

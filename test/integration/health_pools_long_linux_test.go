@@ -8,6 +8,8 @@ import (
 	"testing"
 	"time"
 
+	"github.com/hashicorp/consul/api"
+
 	"github.com/consulexec/consulexec/internal/testsupport/testutil"
 )
 
@@ -30,6 +32,7 @@ func TestDeploysByTagKeepTheirPools(t *testing.T) {
 		t.Run(name, func(t *testing.T) { test(fleet.newPooledService(t, service), t) })
 	}
 	run("a rollback without a tag drains no pool", "stages", pooledService.testRollback)
+	run("a rollback repairs a pool before it takes a serving node", "broken", pooledService.testRepairComesFirst)
 	run("an excluded partner counts once it is repaired and included", "excluded", pooledService.testExcluded)
 	run("a failed partner needs a retry", "failed", pooledService.testFailedPartner)
 	run("the hints after a call without floors restore them", "lifted", pooledService.testLiftedFloors)
@@ -102,6 +105,24 @@ func (s pooledService) testRollback(t *testing.T) {
 	if undo.mostDown != 2 {
 		t.Errorf("at most %d nodes were down at once, want one of each pool", undo.mostDown)
 	}
+}
+
+// app-5 is a third node of prod. The release passes the canary, and breaks the second node.
+func (s pooledService) testRepairComesFirst(t *testing.T) {
+	s.registerWithTags(t, s.name, []string{"prod"}, "app-5")
+	prod := fleetService{name: "prod", nodes: []string{"app-1", "app-2", "app-5"}, needs: 2}
+	undo := newMixedFleet(t, s.cluster, "undo-"+s.name, []fleetService{prod})
+
+	deploy := s.newDeploy(t)
+	deploy.effect = func(node string) {
+		if node == "app-2" {
+			setTTLCheck(t, s.cluster, node, fleetCheck, api.HealthCritical) // until its next restart
+		}
+	}
+	deploy.call(t).check(t, 2, "app-2: unhealthy")
+
+	s.restartAll(t, undo, s.readRollback(t, damagedRebootDeadline)).check(t, 0, "batch 1 of 2: app-2\n")
+	undo.starts.checkStartedOnceOn(t, "app-1", "app-2")
 }
 
 func (s pooledService) testExcluded(t *testing.T) {

@@ -95,6 +95,10 @@ var corners = []string{
 	"limits=floor in percent, selection=tag, pools=one of three is down, floor=50%",
 	"limits=floor in percent, selection=tag, pools=6+2, floor=60%, fault=checks warn, at=first call",
 
+	// A pool would fall below its percentage if a serving node shared a batch with a broken one.
+	"workload=rollback, limits=health, selection=tag, release=never gets healthy, pools=3+3, floor=50%, " +
+		"rollback-at-once=yes",
+
 	// A rollback gives no tag, and would take all its nodes at once.
 	"workload=rollback, limits=health, selection=tag, pools=2+2, rollback-at-once=yes",
 	"workload=rollback, limits=health, selection=tag, pools=3+3, floor=50%, rollback-at-once=yes",

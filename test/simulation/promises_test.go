@@ -864,16 +864,19 @@ func poolKeepsItsFloor(c *checker, h *history) {
 			floor := h.smallestPoolFloor(b.call, tag)
 			members := h.possiblyInPool(b.call, tag)
 			taken := where(b.starts, func(e *execution) bool {
-				return h.isCertainlyInPool(b.call, tag, e.node) && !c.except(h.mayHaveBeenOut(b, e),
-					"The floor: A batch can always include a node that is out of service.")
+				return h.isCertainlyInPool(b.call, tag, e.node)
 			})
 			if c.except(len(taken) == 1,
-				"The floor: A pool that cannot meet its percentage goes one node at a time, and halts only "+
-					"at its last healthy node.") {
+				"The floor: A batch with a pool's out-of-service node takes a serving one only if the pool "+
+					"keeps its floor. A pool that is still short goes one node at a time") {
 				floor = min(floor, 1)
 			}
 
 			for _, e := range taken {
+				if c.except(h.mayHaveBeenOut(b, e),
+					"The floor: A batch can always include a node that is out of service.") {
+					continue
+				}
 				poll := h.pollFor(b, e)
 				untouched := h.numUntouched(b, members, unhealthy, poll)
 				if c.except(h.wasEver(e.node, warning, poll),
