@@ -60,6 +60,7 @@ type program struct {
 	stdoutIsTerminal bool
 	stderrIsTerminal bool
 	isMerged         bool          // as with 2>&1
+	stdout           io.Writer     // if not nil, it gets standard output
 	stderr           io.Writer     // if not nil, it gets standard error
 	timeout          time.Duration // if not 0, the run is cancelled after this time
 }
@@ -97,6 +98,9 @@ func (p program) run(t *testing.T, args ...string) outcome {
 	}
 	if p.isMerged {
 		s.Stderr = &stdout
+	}
+	if p.stdout != nil {
+		s.Stdout = p.stdout
 	}
 	if p.stderr != nil {
 		s.Stderr = p.stderr

@@ -1,6 +1,8 @@
 package app
 
 import (
+	"context"
+	"io"
 	"strings"
 	"testing"
 
@@ -27,6 +29,84 @@ func TestTextInAPipeHasWholeLines(t *testing.T) {
 	withFleet(t, func(t *testing.T, p program) { p.check(t, calls...) },
 		fixture.AnsweringNode("log", strings.Repeat(line, 2000), 0),
 		exectest.Node("spaces", printsSlowly("a ", " b\n", "\n", "c\t ")))
+}
+
+// A writeLog records each write separately.
+type writeLog []string
+
+func (l *writeLog) Write(text []byte) (int, error) {
+	*l = append(*l, string(text))
+	return len(text), nil
+}
+
+// pipeBuf is the size of the largest write that a pipe of Linux keeps together.
+const pipeBuf = 4096
+
+// largeWrites returns the writes with several lines that another process's write could split.
+func (l writeLog) largeWrites() []string {
+	var large []string
+	for _, text := range l {
+		if len(text) > pipeBuf && strings.Count(text, "\n") > 1 {
+			large = append(large, text)
+		}
+	}
+	return large
+}
+
+// printsToBoth is a command that prints the same text on both streams.
+func printsToBoth(text string) exectest.NodeOption {
+	return exectest.Run(func(_ context.Context, job *exectest.Job) int {
+		io.WriteString(job.Output, text)
+		io.WriteString(job.Stderr, text)
+		return 0
+	})
+}
+
+func TestTextWritesWhatASharedPipeKeepsTogether(t *testing.T) {
+	shortLines := strings.Repeat("a short line\n", 6000)
+	output := shortLines + strings.Repeat("x", 2*pipeBuf) + "\n" + shortLines
+
+	withFleet(t, func(t *testing.T, p program) {
+		for _, flags := range []string{"", "-lines", "-only-new -id=a"} {
+			var stdout, stderr writeLog
+			p.stdout = &stdout
+			p.stderr = &stderr
+			p.mustEndWith(t, 0, "-node=log -stderr "+flags+" x")
+
+			for stream, writes := range map[string]writeLog{"stdout": stdout, "stderr": stderr} {
+				if n := strings.Count(strings.Join(writes, ""), ": a short line\n"); n != 12000 {
+					t.Errorf("%q: %s has %d short lines, want 12000", flags, stream, n)
+				}
+				if n := len(writes.largeWrites()); n > 0 {
+					t.Errorf("%q: %s has %d writes of several lines beyond %d bytes", flags, stream, n, pipeBuf)
+				}
+				for _, text := range writes {
+					if !strings.HasSuffix(text, "\n") {
+						t.Errorf("%q: a write to %s ends within a line: %.40q", flags, stream, text)
+					}
+				}
+			}
+		}
+	}, exectest.Node("log", printsToBoth(output)))
+}
+
+// On a terminal, another call's output could come between the pieces of a block.
+func TestOtherFormatsKeepTheirLargeWrites(t *testing.T) {
+	withFleet(t, func(t *testing.T, p program) {
+		for _, format := range []string{"group", "raw"} {
+			var stdout, stderr writeLog
+			p.stdout = &stdout
+			p.stderr = &stderr
+			p.mustEndWith(t, 0, "-nodes=log -stderr -format="+format+" x")
+
+			if stderr.largeWrites() == nil {
+				t.Errorf("%s: stderr is written in small pieces, want it in large ones", format)
+			}
+			if format == "group" && stdout.largeWrites() == nil {
+				t.Error("a group is written in small pieces, want it in large ones")
+			}
+		}
+	}, exectest.Node("log", printsToBoth(strings.Repeat("a short line\n", 1000))))
 }
 
 func TestLongLineStaysWhole(t *testing.T) {
