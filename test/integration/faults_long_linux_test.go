@@ -33,7 +33,11 @@ func TestRecoveryCompletesRunsAfterEachFault(t *testing.T) {
 	for _, group := range faults.Groups {
 		t.Run(group.Name, func(t *testing.T) {
 			t.Parallel()
-			cluster := devcluster.Start(t, devcluster.Config{Nodes: faults.Nodes(t.TempDir()), Open: true})
+			cluster := devcluster.Start(t, devcluster.Config{
+				Nodes:         faults.Nodes(t.TempDir()),
+				Open:          true,
+				FastElections: group.IsAboutElections,
+			})
 
 			for _, fault := range group.Faults {
 				t.Run(fault.Name, func(t *testing.T) {

@@ -88,7 +88,7 @@ func startReleaseCluster(t *testing.T) releaseCluster {
 	}
 
 	dir := t.TempDir() // first, so that it outlasts the commands
-	agents := startCluster(t, devcluster.Config{Nodes: nodes, Open: true})
+	agents := startCluster(t, devcluster.Config{Nodes: nodes, Open: true, FastElections: true})
 	return releaseCluster{agents: agents, client: agents.Client("web-1"), dir: dir}
 }
 

@@ -66,6 +66,11 @@ type Config struct {
 	// host. [Cluster.Cut] can then cut the links between the nodes' sites. This needs
 	// root on Linux; see [CheckNetwork].
 	Network bool
+
+	// FastElections is for tests of elections. It gives Raft the timing of production, with which a
+	// leader steps down after 0.5 s without contact to the other servers. A busy machine can stall an
+	// agent for that long, so by default the limit is 1.5 s, and an election takes three times as long.
+	FastElections bool
 }
 
 // Node configures one agent.
@@ -155,6 +160,7 @@ type Cluster struct {
 	network         *network
 	managementToken string      // empty without ACLs
 	protection      *protection // nil if the cluster is open
+	fastElections   bool
 
 	dir     string   // has a subdirectory for each agent
 	dirLock *os.File // held while dir is in use
@@ -246,6 +252,8 @@ func tryStart(ctx context.Context, binary string, version version, cfg Config) (
 		version: version,
 		nodes:   cfg.Nodes,
 		scheme:  "http",
+
+		fastElections: cfg.FastElections,
 	}
 	c.httpClient = &http.Client{Transport: &http.Transport{
 		DialContext:         c.dialAgent,

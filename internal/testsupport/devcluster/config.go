@@ -70,8 +70,7 @@ func (c *Cluster) agentConfig(a *agent) map[string]any {
 		"rejoin_after_leave": true,
 
 		"performance": map[string]any{
-			// Make elections as fast as in production. The default is meant for very small machines.
-			"raft_multiplier": 1,
+			"raft_multiplier": c.raftMultiplier(len(lanServers)),
 			// The default of 5 s is meant for the requests of a large cluster.
 			"leave_drain_time": "1s",
 		},
@@ -97,6 +96,16 @@ func (c *Cluster) agentConfig(a *agent) map[string]any {
 		config["key_file"] = filepath.Join(a.dir, keyFile)
 	}
 	return config
+}
+
+// raftMultiplier returns the factor for Raft's timeouts in a datacenter with this many servers; see
+// [Config.FastElections]. Consul's default of 5 is meant for very small machines.
+func (c *Cluster) raftMultiplier(numServers int) int {
+	// A single server never steps down, and a larger factor would only delay its start.
+	if c.fastElections || numServers == 1 {
+		return 1
+	}
+	return 3
 }
 
 // joinAddresses returns the Serf addresses of the servers: lan for those in the given datacenter,

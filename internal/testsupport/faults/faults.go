@@ -24,6 +24,9 @@ const RecoveryTimeout = 45 * time.Second
 type Group struct {
 	Name   string
 	Faults []Fault
+
+	// IsAboutElections says that the group's cluster needs [devcluster.Config.FastElections].
+	IsAboutElections bool
 }
 
 // A Fault is something that goes wrong during a run.
@@ -41,7 +44,7 @@ type Fault struct {
 // Groups lists the faults that can be injected on any machine. Create the cluster for each
 // group from [Nodes].
 var Groups = []Group{
-	{Name: "servers", Faults: serverFaults},
+	{Name: "servers", Faults: serverFaults, IsAboutElections: true},
 	{Name: "clients", Faults: clientFaults},
 	{Name: "sessions", Faults: sessionFaults},
 }
