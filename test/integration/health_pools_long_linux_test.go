@@ -32,7 +32,7 @@ func TestDeploysByTagKeepTheirPools(t *testing.T) {
 		t.Run(name, func(t *testing.T) { test(fleet.newPooledService(t, service), t) })
 	}
 	run("a rollback without a tag drains no pool", "stages", pooledService.testRollback)
-	run("a rollback repairs a pool before it takes a serving node", "broken", pooledService.testRepairComesFirst)
+	run("a rollback repairs a short pool first", "broken", pooledService.testRepairComesFirst)
 	run("an excluded partner counts once it is repaired and included", "excluded", pooledService.testExcluded)
 	run("a failed partner needs a retry", "failed", pooledService.testFailedPartner)
 	run("the hints after a call without floors restore them", "lifted", pooledService.testLiftedFloors)

@@ -78,7 +78,7 @@ func TestTextWritesWhatASharedPipeKeepsTogether(t *testing.T) {
 					t.Errorf("%q: %s has %d short lines, want 12000", flags, stream, n)
 				}
 				if n := len(writes.largeWrites()); n > 0 {
-					t.Errorf("%q: %s has %d writes of several lines beyond %d bytes", flags, stream, n, pipeBuf)
+					t.Errorf("%q: %s has %d large writes of several lines, want none", flags, stream, n)
 				}
 				for _, text := range writes {
 					if !strings.HasSuffix(text, "\n") {
