@@ -186,7 +186,7 @@ func TestExplainSilenceGivesTheReasonForEachNode(t *testing.T) {
 
 				got := ExplainSilence(t.Context(), client, []string{"a", "down", "gone", "server"})
 				if !maps.Equal(got, test.want) {
-					t.Errorf("got the reasons %q, want %q", got, test.want)
+					t.Errorf("got the reasons %v, want %v", got, test.want)
 				}
 			})
 		})
