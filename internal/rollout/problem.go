@@ -3,6 +3,7 @@ package rollout
 import (
 	"cmp"
 	"fmt"
+	"regexp"
 	"strings"
 
 	"github.com/consulexec/consulexec/internal/checks"
@@ -22,7 +23,7 @@ func describe(check checks.Check, context string) nodes.Check {
 	const hasNotRun = `it has not run yet, or prints nothing: with status = "passing" in its ` +
 		"configuration file, a check passes until its first run"
 
-	output := cmp.Or(check.Output, check.Notes)
+	output := withoutURLSecrets(cmp.Or(check.Output, check.Notes))
 	if check.MayNotHaveRun() {
 		if output != "" {
 			output += "; "
@@ -34,6 +35,34 @@ func describe(check checks.Check, context string) nodes.Check {
 	}
 
 	return nodes.Check{ID: check.CheckID, Status: check.Status, Output: withoutNUL(context + output)}
+}
+
+var (
+	// urlUserinfo extends to the last @ before the path, because a password may contain one.
+	urlUserinfo = regexp.MustCompile(`://[^\s/?#"]*@`)
+
+	// urlQuery needs no scheme, because an error after redirects quotes a bare path. A query may contain
+	// quotes, so it ends only at white space, apart from the punctuation of the text around it.
+	urlQuery = regexp.MustCompile(`(/[^\s?"]*\?)\S*[^\s"':,.)]`)
+)
+
+// withoutURLSecrets replaces the user information and the query of each URL with ***. Consul repeats the
+// URL of an HTTP check in the check's output, which would carry a password or a key into logs and records.
+func withoutURLSecrets(text string) string {
+	var result strings.Builder
+	result.Grow(len(text))
+
+	// The expressions are slow, and each poll describes every unhealthy node, so skip the other words.
+	for word := range strings.SplitAfterSeq(text, " ") {
+		if strings.Contains(word, "@") {
+			word = urlUserinfo.ReplaceAllString(word, "://***@")
+		}
+		if strings.Contains(word, "?") {
+			word = urlQuery.ReplaceAllString(word, "${1}***")
+		}
+		result.WriteString(word)
+	}
+	return result.String()
 }
 
 // withoutNUL replaces NUL with U+FFFD, as Consul does with invalid UTF-8. Callers may encode a check on
