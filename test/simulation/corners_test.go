@@ -55,6 +55,9 @@ var corners = []string{
 	"workload=rollback, limits=health, release=removes the service",
 	"workload=rollback, limits=health, release=never gets healthy",
 
+	// A verified node has lost the service since the deploy, which must not lower the rollback's floor.
+	"workload=rollback, limits=floor in percent, fault=service deregisters, at=second call",
+
 	// A suspect goes first. A small sample may have no other trial to which that promise applies.
 	"workload=rollback, limits=health, release=fails",
 

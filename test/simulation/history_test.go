@@ -929,9 +929,16 @@ func (h *history) floorOf(b *batch) int {
 	known := where(h.providersOf("web"), func(node string) bool {
 		hasStarted := slices.ContainsFunc(b.earlier, func(e *execution) bool { return e.node == node })
 		isListed := !h.wasEver(node, left|serviceMissing, between(b.call.from, b.at))
-		return isListed || hasStarted && !h.writesOff(b.call, node)
+		return isListed || h.isToRollBack(b.call, node) || hasStarted && !h.writesOff(b.call, node)
 	})
 	return numNodes(h.limits.floor, len(known))
+}
+
+// isToRollBack reports whether a call is a rollback that was certainly about to start a node when it began.
+// Its percentage refers to that node, even if the node has lost the service.
+func (h *history) isToRollBack(c *call, node string) bool {
+	return c.release == rollback && h.isToStart(c, node) &&
+		!h.wasEver(node, unreachable|anyMaintenance, beginningOf(c))
 }
 
 // numUntouched returns how many of some nodes a batch leaves alone that serve, and in which a poll may have

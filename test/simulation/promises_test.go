@@ -828,7 +828,8 @@ func unhealthyNodeWasUnhealthy(c *checker, h *history) {
 
 func keepsFloor(c *checker, h *history) {
 	c.promises("The floor: A batch includes a healthy node only if enough other healthy nodes remain " +
-		"untouched, that is, outside the batch. The required number is the floor")
+		"untouched, that is, outside the batch. The required number is the floor. In a rollback, a " +
+		"percentage also refers to the nodes that are about to start, even if they have lost the service.")
 	if !h.limits.waitsForService() {
 		return
 	}
