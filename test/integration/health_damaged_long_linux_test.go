@@ -45,6 +45,8 @@ func TestRecipesAndAdviceProtectADamagedFleet(t *testing.T) {
 	t.Run("a rollback continues without a node on which it halts", fleet.testRollbackPastBrokenNode)
 	t.Run("services that die late halt a patch", fleet.testLateDeaths)
 	t.Run("a rollback fails if it repairs nothing", fleet.testUselessRollback)
+	t.Run("a rollback counts a node whose service deregistered", fleet.testRollbackAfterDeregistration)
+	t.Run("a halt hides the secrets in a check's URL", fleet.testSecretsOfACheck)
 
 	// These are last, because they can leave an agent dead.
 	t.Run("a reboot spares the partner of a dead machine", fleet.testDeadMachine)
