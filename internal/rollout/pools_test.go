@@ -72,7 +72,8 @@ func (f pooledFleet) firstBatch(floor Size) []string {
 }
 
 func (f pooledFleet) withTag(tag string) pooledFleet {
-	return slices.DeleteFunc(slices.Clone(f), func(n pooledNode) bool { return !strings.Contains(n.tags, tag) })
+	lacksTag := func(n pooledNode) bool { return !strings.Contains(n.tags, tag) }
+	return slices.DeleteFunc(slices.Clone(f), lacksTag)
 }
 
 // allows reports whether a batch keeps the rule of "The floor" in docs/ids-and-rollouts.md, for both pools.
@@ -117,7 +118,7 @@ func TestBatchTakesWhatOverlappingPoolsCanSpare(t *testing.T) {
 				batch := fleet.firstBatch(floor)
 
 				if !fleet.allows(batch, floor) {
-					t.Fatalf("%v, floor %v: the batch %v takes more than a pool can spare", fleet, floor, batch)
+					t.Fatalf("%v, floor %v: the batch %v takes too much of a pool", fleet, floor, batch)
 				}
 				for _, n := range fleet {
 					if !slices.Contains(batch, n.name) && fleet.allows(append(batch, n.name), floor) {

@@ -26,8 +26,8 @@ func TestQuotedCheckHidesTheSecretsOfURLs(t *testing.T) {
 	tests := []struct{ name, text, want string }{
 		{
 			name: "a response",
-			text: "HTTP GET http://monitor:hunter2@10.0.0.1:8080/health?key=abc: 503 Unavailable Output: wait",
-			want: "HTTP GET http://***@10.0.0.1:8080/health?***: 503 Unavailable Output: wait",
+			text: "HTTP GET http://monitor:hunter2@db:8080/health?key=abc: 503 Unavailable Output: wait",
+			want: "HTTP GET http://***@db:8080/health?***: 503 Unavailable Output: wait",
 		},
 		{
 			name: "no response",

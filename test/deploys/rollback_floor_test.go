@@ -26,7 +26,8 @@ func TestRollbackKeepsItsFloorHoweverTheServiceDied(t *testing.T) {
 			}
 			f.on("v0", repairs)
 
-			f.rollBack("v1", keepsHalf, allAtOnce).mustSucceed().checkBatches("n1 n2 n3 n4 n10 | n5 n6 n7 n8 n9")
+			undo := f.rollBack("v1", keepsHalf, allAtOnce)
+			undo.mustSucceed().checkBatches("n1 n2 n3 n4 n10 | n5 n6 n7 n8 n9")
 		})
 
 		runOnFleet(t, name+" beside a dead machine", 3, func(_ *testing.T, f *fleet) {

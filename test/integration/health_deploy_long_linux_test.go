@@ -58,7 +58,8 @@ func (d damagedFleet) testSecretsOfACheck(t *testing.T) {
 	}
 
 	for name, text := range texts {
-		if !strings.Contains(text, quoted) || strings.Contains(text, password) || strings.Contains(text, key) {
+		hasSecret := strings.Contains(text, password) || strings.Contains(text, key)
+		if hasSecret || !strings.Contains(text, quoted) {
 			t.Errorf("want %s to quote %s, and no secret, got:\n%s", name, quoted, text)
 		}
 	}
